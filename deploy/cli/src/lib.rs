@@ -59,6 +59,7 @@ mod refresh;
 mod refused;
 mod scan;
 mod service;
+mod settings;
 mod stack;
 mod swarm;
 mod system;

@@ -60,17 +60,8 @@ pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Fai
     check_port(store, settings(store).tunnel.port)
 }
 
-/// Fails if the managers would drop the settings.
-pub fn check_level(wanted: EncryptionSpec, store: &Store) -> Result<(), Failure> {
-    if wanted.is_default() {
-        return Ok(());
-    }
-    store.require(Feature::Encryption, "the encryption of networks")
-}
-
 /// Fails if the cluster cannot change to the `wanted` settings.
 pub(crate) fn check_cluster(wanted: EncryptionSpec, store: &Store) -> Result<(), Failure> {
-    check_level(wanted, store)?;
     let present = settings(store);
     let begins = wanted.covers_all && !present.covers_all;
     if begins {

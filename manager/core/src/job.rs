@@ -27,7 +27,6 @@ use shoal_proto::object::{Service, Task};
 use self::attempts::{Outcome, decisive, takes_new_nodes};
 pub use self::progress::Progress;
 pub(crate) use self::run::{accept_spec, run_now};
-pub use self::spec::check_level;
 pub(crate) use self::spec::validate;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};

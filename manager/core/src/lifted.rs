@@ -11,7 +11,7 @@ const LONGEST_VALUE: usize = 200;
 
 pub(crate) fn warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    for label in ServiceSpec::EXTENSIONS.iter().map(|one| one.label) {
+    for label in ServiceSpec::extensions().map(|one| one.label) {
         let Some(value) = old.labels.get(label) else {
             continue;
         };

@@ -23,6 +23,7 @@ mod replicated;
 mod requests;
 mod restart;
 mod rollout;
+mod settings;
 mod silence;
 mod standby;
 mod stop_delay;

@@ -3,6 +3,7 @@
 
 mod container;
 mod host;
+mod level;
 mod network;
 mod node_local;
 mod service;
@@ -17,10 +18,9 @@ use shoal_proto::spec::{ClusterSpec, ConfigSpec, NodeSpec, SecretSpec};
 
 use crate::store::Store;
 
+pub use level::{cluster_level, service_level};
 pub use network::{awaits_removal, network, network_removal};
-pub use service::{
-    check_port_level, check_rollout_level, service, service_update, service_warnings,
-};
+pub use service::{service, service_update, service_warnings};
 
 /// Largest spec in bytes, as in Swarm: it has to fit into a log entry.
 pub const LARGEST_SPEC: usize = 3 << 19;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::row::{Below, Extension, Flag, Group, OldLabel};
 use crate::bandwidth::Bandwidth;
+use crate::level::Feature;
 use crate::spec::{
     ClusterSpec, Device, Gpus, HostOptions, SeccompMode, SecurityOption, ServicePrivileges,
     ServiceSpec,
@@ -26,21 +28,163 @@ pub const DEVICE_WRITE_IOPS: &str = "shoal.device-write-iops";
 /// Single containers have this label, too.
 pub const LIMIT_BANDWIDTH: &str = "shoal.limit-bandwidth";
 
-/// The labels of a service that change its containers.
-pub const LABELS: [&str; 12] = [
-    PRIVILEGED,
-    SECURITY_OPT,
-    DEVICE,
-    GPUS,
-    SHM_SIZE,
-    BLKIO_WEIGHT,
-    BLKIO_WEIGHT_DEVICE,
-    DEVICE_READ_BPS,
-    DEVICE_WRITE_BPS,
-    DEVICE_READ_IOPS,
-    DEVICE_WRITE_IOPS,
-    LIMIT_BANDWIDTH,
-];
+/// The settings of a service that change its containers.
+pub const GROUP: Group<ServiceSpec> = Group {
+    heading: "Devices and privileges",
+    rows: &[
+        Extension {
+            label: PRIVILEGED,
+            help: "Give extended privileges to the containers",
+            flag: Flag::Switch,
+            values: "true or false",
+            default: "false",
+            example: "true",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.privileged, boolean::parse(text)?),
+            reset: |spec| reset(spec, |host| &mut host.privileged),
+        },
+        Extension {
+            label: SECURITY_OPT,
+            help: "Security options (e.g., no-new-privileges or seccomp=profile.json)",
+            flag: Flag::List("OPTION"),
+            values: "a list of security options, as for run",
+            default: "none",
+            example: "no-new-privileges",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| {
+                set(
+                    spec,
+                    |host| &mut host.security,
+                    list(text, security_option)?,
+                )
+            },
+            reset: |spec| reset(spec, |host| &mut host.security),
+        },
+        Extension {
+            label: DEVICE,
+            help: "Add a device of the node, by its path or its CDI name",
+            flag: Flag::List("DEVICE"),
+            values: "a list of /PATH[:/TARGET][:rwm] or VENDOR/CLASS=NAME",
+            default: "none",
+            example: "/dev/fuse",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.devices, list(text, device)?),
+            reset: |spec| reset(spec, |host| &mut host.devices),
+        },
+        Extension {
+            label: GPUS,
+            help: "GPUs of each task (e.g., \"all\", a number, \"device=0,2\", or \"reserved\" \
+                with --generic-resource)",
+            flag: Flag::Text("GPUS"),
+            values: "all, reserved, a number or device=ID,ID",
+            default: "none",
+            example: "all",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: set_gpus,
+            reset: |spec| reset(spec, |host| &mut host.gpus),
+        },
+        Extension {
+            label: SHM_SIZE,
+            help: "Size of /dev/shm",
+            flag: Flag::Text("BYTES"),
+            values: "a size such as 256m",
+            default: "the node's",
+            example: "256m",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.shm_size_bytes, signed_bytes(text)?),
+            reset: |spec| reset(spec, |host| &mut host.shm_size_bytes),
+        },
+        Extension {
+            label: BLKIO_WEIGHT,
+            help: "Block IO (relative weight), between 10 and 1000",
+            flag: Flag::Text("N"),
+            values: "a weight from 10 to 1000",
+            default: "none",
+            example: "200",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.io_weight, weight(text)?),
+            reset: |spec| reset(spec, |host| &mut host.io_weight),
+        },
+        Extension {
+            label: BLKIO_WEIGHT_DEVICE,
+            help: "Block IO weight on one device (e.g., /dev/sda:200)",
+            flag: Flag::List("DEVICE:WEIGHT"),
+            values: "a list of /dev/NAME:WEIGHT, from 10 to 1000",
+            default: "none",
+            example: "/dev/sda:200",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.io_weights, per_disk(text, weight)?),
+            reset: |spec| reset(spec, |host| &mut host.io_weights),
+        },
+        Extension {
+            label: DEVICE_READ_BPS,
+            help: "Limit read rate (bytes per second) from a device (e.g., /dev/sda:1mb)",
+            flag: Flag::List("DEVICE:RATE"),
+            values: "a list of /dev/NAME:SIZE",
+            default: "none",
+            example: "/dev/sda:1mb",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.read_bps, per_disk(text, bytes)?),
+            reset: |spec| reset(spec, |host| &mut host.read_bps),
+        },
+        Extension {
+            label: DEVICE_WRITE_BPS,
+            help: "Limit write rate (bytes per second) to a device",
+            flag: Flag::List("DEVICE:RATE"),
+            values: "a list of /dev/NAME:SIZE",
+            default: "none",
+            example: "/dev/sda:1mb",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| set(spec, |host| &mut host.write_bps, per_disk(text, bytes)?),
+            reset: |spec| reset(spec, |host| &mut host.write_bps),
+        },
+        Extension {
+            label: DEVICE_READ_IOPS,
+            help: "Limit read rate (IO per second) from a device",
+            flag: Flag::List("DEVICE:RATE"),
+            values: "a list of /dev/NAME:NUMBER",
+            default: "none",
+            example: "/dev/sda:100",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| {
+                set(
+                    spec,
+                    |host| &mut host.read_iops,
+                    per_disk(text, operations)?,
+                )
+            },
+            reset: |spec| reset(spec, |host| &mut host.read_iops),
+        },
+        Extension {
+            label: DEVICE_WRITE_IOPS,
+            help: "Limit write rate (IO per second) to a device",
+            flag: Flag::List("DEVICE:RATE"),
+            values: "a list of /dev/NAME:NUMBER",
+            default: "none",
+            example: "/dev/sda:100",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: |spec, text| {
+                set(
+                    spec,
+                    |host| &mut host.write_iops,
+                    per_disk(text, operations)?,
+                )
+            },
+            reset: |spec| reset(spec, |host| &mut host.write_iops),
+        },
+        Extension {
+            label: LIMIT_BANDWIDTH,
+            help: "Limit the network traffic of each task (e.g., 10mbit or in=10mbit,out=1mbit)",
+            flag: Flag::Text("RATE"),
+            values: Bandwidth::VALUES,
+            default: "none",
+            example: "10mbit",
+            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            set: set_bandwidth,
+            reset: |spec| reset(spec, |host| &mut host.bandwidth),
+        },
+    ],
+};
 
 impl HostOptions {
     /// Returns the setting of the cluster that these options need, with the label of an option that needs it.
@@ -67,74 +211,32 @@ pub(super) fn set_service_privileges(spec: &mut ClusterSpec, text: &str) -> Opti
     Some(())
 }
 
-/// Changes the options. Defaults are not stored, so a label such as `shoal.privileged=false` replaces no task.
-fn edit(spec: &mut ServiceSpec, change: impl FnOnce(&mut HostOptions)) -> Option<()> {
+type Field<T> = fn(&mut HostOptions) -> &mut T;
+
+/// Sets an option. Defaults are not stored, so a label such as `shoal.privileged=false` replaces no task.
+fn set<T>(spec: &mut ServiceSpec, field: Field<T>, value: T) -> Option<()> {
     let host = &mut Arc::make_mut(&mut spec.task).container.host;
-    change(host.get_or_insert_default().as_mut());
+    *field(host.get_or_insert_default().as_mut()) = value;
     host.take_if(|host| **host == HostOptions::default());
     Some(())
 }
 
-pub(super) fn set_privileged(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = boolean::parse(text)?;
-    edit(spec, |host| host.privileged = value)
+/// A task's spec without options stays shared with its tasks.
+fn reset<T: Default>(spec: &mut ServiceSpec, field: Field<T>) {
+    if spec.task.container.host.is_some() {
+        set(spec, field, T::default());
+    }
 }
 
-pub(super) fn set_security(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = list(text, security_option)?;
-    edit(spec, |host| host.security = value)
-}
-
-pub(super) fn set_devices(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = list(text, device)?;
-    edit(spec, |host| host.devices = value)
-}
-
-pub(super) fn set_gpus(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+fn set_gpus(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let value = Some(gpus(text)?).filter(|gpus| *gpus != Gpus::Count(0));
-    edit(spec, |host| host.gpus = value)
+    set(spec, |host| &mut host.gpus, value)
 }
 
-pub(super) fn set_shm_size(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = size::bytes(text)?.try_into().ok()?;
-    edit(spec, |host| host.shm_size_bytes = value)
-}
-
-pub(super) fn set_io_weight(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = weight(text)?;
-    edit(spec, |host| host.io_weight = value)
-}
-
-pub(super) fn set_io_weights(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = per_disk(text, weight)?;
-    edit(spec, |host| host.io_weights = value)
-}
-
-pub(super) fn set_read_bps(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = per_disk(text, bytes)?;
-    edit(spec, |host| host.read_bps = value)
-}
-
-pub(super) fn set_write_bps(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = per_disk(text, bytes)?;
-    edit(spec, |host| host.write_bps = value)
-}
-
-pub(super) fn set_read_iops(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = per_disk(text, operations)?;
-    edit(spec, |host| host.read_iops = value)
-}
-
-pub(super) fn set_write_iops(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let value = per_disk(text, operations)?;
-    edit(spec, |host| host.write_iops = value)
-}
-
-pub(super) fn set_bandwidth(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+fn set_bandwidth(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let value: Bandwidth = text.parse().ok()?;
-    edit(spec, |host| {
-        host.bandwidth = value.is_limited().then_some(value)
-    })
+    let limit = value.is_limited().then_some(value);
+    set(spec, |host| &mut host.bandwidth, limit)
 }
 
 fn list<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
@@ -159,8 +261,12 @@ fn weight(text: &str) -> Option<u16> {
         .filter(|weight| matches!(weight, 0 | 10..=1000))
 }
 
+fn signed_bytes(text: &str) -> Option<i64> {
+    size::bytes(text)?.try_into().ok()
+}
+
 fn bytes(text: &str) -> Option<u64> {
-    size::bytes(text).filter(|bytes| i64::try_from(*bytes).is_ok())
+    signed_bytes(text).map(i64::cast_unsigned)
 }
 
 fn operations(text: &str) -> Option<u64> {
@@ -243,7 +349,7 @@ mod tests {
             (DEVICE_READ_BPS, "sda:1m"),
             (DEVICE_READ_IOPS, "/dev/sda:1m"),
         ];
-        for (label, value) in LABELS.map(|label| (label, "maybe")).into_iter().chain(bad) {
+        for (label, value) in GROUP.labels().map(|label| (label, "maybe")).chain(bad) {
             assert!(
                 options(label, value)
                     .expect_err(value)

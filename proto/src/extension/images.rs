@@ -1,5 +1,7 @@
 //! The settings of the cluster's image policy. An empty value removes a rule.
 
+use super::row::{Below, Extension, Flag, Group, OldLabel};
+use crate::level::Feature;
 use crate::spec::{ClusterSpec, Enforcement, ImagePolicy};
 
 pub const POLICY: &str = "shoal.image-policy";
@@ -8,7 +10,66 @@ pub const KEYS: &str = "shoal.image-keys";
 pub const MAX_SEVERITY: &str = "shoal.image-max-severity";
 pub const EXCEPTIONS: &str = "shoal.image-exceptions";
 
-pub const LABELS: [&str; 5] = [POLICY, REGISTRIES, KEYS, MAX_SEVERITY, EXCEPTIONS];
+pub(super) const GROUP: Group<ClusterSpec> = Group {
+    heading: "Image policy",
+    rows: &[
+        Extension {
+            label: POLICY,
+            help: "Consequence for an image that breaks a rule",
+            flag: Flag::Choice("MODE", &["off", "warn", "refuse"]),
+            values: "off, warn or refuse",
+            default: "off",
+            example: "refuse",
+            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            set: set_enforcement,
+            reset: |spec| spec.image_policy.enforcement = Enforcement::Off,
+        },
+        Extension {
+            label: REGISTRIES,
+            help: "Registries that images may come from; \"local\" allows built and loaded images",
+            flag: Flag::Commas("HOST[/PATH],…"),
+            values: "a list of HOST[:PORT][/PATH] or local",
+            default: "all",
+            example: "local",
+            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            set: set_registries,
+            reset: |spec| spec.image_policy.registries.clear(),
+        },
+        Extension {
+            label: KEYS,
+            help: "Public keys that must all have signed an image; of FILE:FILE, one is enough",
+            flag: Flag::Commas("FILE,…"),
+            values: "a list of KEY[:KEY], each a public key in base64",
+            default: "none",
+            example: "a2V5",
+            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            set: set_keys,
+            reset: |spec| spec.image_policy.keys.clear(),
+        },
+        Extension {
+            label: MAX_SEVERITY,
+            help: "Highest severity of vulnerabilities that an image may have (e.g., \"medium\")",
+            flag: Flag::Text("SEVERITY"),
+            values: "negligible, unknown, low, medium, high or critical",
+            default: "no scan",
+            example: "medium",
+            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            set: set_max_severity,
+            reset: |spec| spec.image_policy.max_severity = None,
+        },
+        Extension {
+            label: EXCEPTIONS,
+            help: "Vulnerabilities that the image policy accepts up to a day",
+            flag: Flag::Commas("ID=YYYY-MM-DD,…"),
+            values: "a list of ID=YYYY-MM-DD",
+            default: "none",
+            example: "CVE-2024-3094=2030-01-31",
+            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            set: set_exceptions,
+            reset: |spec| spec.image_policy.exceptions.clear(),
+        },
+    ],
+};
 
 /// Separates keys of which one is enough.
 pub const OR: &str = ":";
@@ -19,7 +80,7 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-pub(super) fn set_enforcement(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+fn set_enforcement(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     spec.image_policy.enforcement = match text.to_ascii_lowercase().as_str() {
         "off" => Enforcement::Off,
         "warn" => Enforcement::Warn,
@@ -29,7 +90,7 @@ pub(super) fn set_enforcement(spec: &mut ClusterSpec, text: &str) -> Option<()> 
     Some(())
 }
 
-pub(super) fn set_registries(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+fn set_registries(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     spec.image_policy.registries = items(text).map(registry).collect::<Option<_>>()?;
     Some(())
 }
@@ -49,13 +110,13 @@ fn registry(text: &str) -> Option<String> {
 }
 
 /// The API checks the keys, because it verifies signatures with them.
-pub(super) fn set_keys(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+fn set_keys(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     let group = |keys: &str| keys.split(OR).map(|key| key.trim().to_owned()).collect();
     spec.image_policy.keys = items(text).map(group).collect();
     Some(())
 }
 
-pub(super) fn set_max_severity(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+fn set_max_severity(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     spec.image_policy.max_severity = match text {
         "" => None,
         _ => Some(text.parse().ok()?),
@@ -63,7 +124,7 @@ pub(super) fn set_max_severity(spec: &mut ClusterSpec, text: &str) -> Option<()>
     Some(())
 }
 
-pub(super) fn set_exceptions(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+fn set_exceptions(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     let exceptions = items(text).map(|item| item.parse().ok());
     spec.image_policy.exceptions = exceptions.collect::<Option<_>>()?;
     Some(())

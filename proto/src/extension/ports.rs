@@ -2,10 +2,42 @@
 
 use std::collections::BTreeSet;
 
-use crate::spec::{PortScope, Protocol, PublishMode, ServiceSpec};
+use super::row::{Below, Extension, Flag, Group, OldLabel};
+use crate::level::Feature;
+use crate::spec::{PortConfig, PortScope, Protocol, PublishMode, ServiceSpec};
 
 pub const CLIENT_ADDRESS: &str = "shoal.client-address";
 pub const PUBLISH_ON: &str = "shoal.publish-on";
+
+pub(super) const GROUP: Group<ServiceSpec> = Group {
+    heading: "Networks",
+    rows: &[
+        Extension {
+            label: CLIENT_ADDRESS,
+            help: "Show tasks the addresses of their clients through the routing mesh",
+            flag: Flag::Choice("MODE", &["keep", "hide"]),
+            values: "keep or hide",
+            default: "hide",
+            example: "keep",
+            below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
+            set: set_client_address,
+            reset: |spec| ports_of(spec).for_each(|port| port.keeps_client_address = false),
+        },
+        Extension {
+            label: PUBLISH_ON,
+            help: "Open published ports only on a subnet or interface of the nodes (e.g., eth1 \
+                or 8080=10.1.0.0/16; an empty SCOPE removes the entry)",
+            flag: Flag::Commas("[PORT=]SCOPE"),
+            values: "a list of [PORT=]SUBNET or [PORT=]INTERFACE, where PORT is a published port \
+                of the service",
+            default: "all addresses",
+            example: "eth1",
+            below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
+            set: set_publish_on,
+            reset: |spec| ports_of(spec).for_each(|port| port.scopes.clear()),
+        },
+    ],
+};
 
 /// Largest number of subnets and interfaces of one port. Each task stores them.
 const MAX_SCOPES: usize = 16;
@@ -39,7 +71,11 @@ impl Selector {
     }
 }
 
-pub(super) fn set_client_address(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+fn ports_of(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut PortConfig> {
+    spec.endpoint.ports.iter_mut()
+}
+
+fn set_client_address(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let keeps = match text.to_ascii_lowercase().as_str() {
         "keep" => true,
         "hide" => false,
@@ -84,7 +120,7 @@ impl PublishOn {
 
 /// An entry for a port that the service does not publish is invalid, because a mistyped number would leave the
 /// intended port open everywhere.
-pub(super) fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let entries = PublishOn::parse(text)?;
     let ports = &mut spec.endpoint.ports;
     for port in ports.iter_mut() {
@@ -126,7 +162,6 @@ pub fn merge_publish_on(present: &str, given: &str) -> String {
 mod tests {
     use super::*;
     use crate::extension::Extended;
-    use crate::spec::PortConfig;
 
     fn ports(label: &str, value: &str) -> Option<Vec<PortConfig>> {
         let port = |published, protocol, mode| PortConfig {

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use shoal_manager_core::privileges::check_cluster_level;
+use shoal_manager_core::validate::cluster_level;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{NODE_REMOVE_AFTER, images};
-use shoal_proto::level::Feature;
 
 use super::access::Cluster;
 use super::{convert, gate, model};
@@ -82,16 +80,9 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let object = cluster.cluster().ok_or_else(no_cluster)?;
     let ca = convert::ca_config(&body.ca_config, &object.spec)?;
     let spec = convert::cluster_spec(body, &object.spec)?;
-    if spec.node_remove_after.is_some() {
-        cluster.require(Feature::NodeRemoval, NODE_REMOVE_AFTER)?;
-    }
-    if !spec.image_policy.is_default() {
-        cluster.require(Feature::ImagePolicy, images::POLICY)?;
-    }
+    cluster_level(&spec, &cluster)?;
 
     let root = cluster.manager().prepare_root(&ca).await?;
-    check_cluster_level(&spec, &cluster)?;
-    shoal_manager_core::encryption::check_level(spec.encryption, &cluster)?;
     let change = ControlRequest::UpdateCluster {
         version,
         spec: Box::new(spec),

@@ -7,11 +7,10 @@ use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::is_up_to_date;
-use shoal_manager_core::job::{self, Progress};
-use shoal_manager_core::privileges::check_service_level;
+use shoal_manager_core::job::Progress;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::newer::Restrict;
-use shoal_manager_core::validate::{check_port_level, check_rollout_level};
+use shoal_manager_core::validate::service_level;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::level::Feature;
@@ -145,10 +144,7 @@ pub(super) fn converted(
 ) -> Result<ServiceSpec, ApiError> {
     name_local_networks(context, resolve, &mut spec)?;
     let mut spec = convert::service_spec(spec, resolve)?;
-    job::check_level(&spec, store)?;
-    check_service_level(&spec, own, store)?;
-    check_rollout_level(&spec, own, store)?;
-    check_port_level(&spec, store)?;
+    service_level(&spec, own, store)?;
     // A stack stores the spec as it is, so the settings that are newer than stacks wait in their labels.
     spec.restrict(store.level().max(Feature::Stacks.level()));
     Ok(spec)

@@ -3,7 +3,7 @@
 
 use clap::Args;
 
-use super::settings::SettingFlags;
+use super::settings::ServiceSettings;
 use crate::parse::{duration, size};
 
 /// Flags that change a service's spec. `None` leaves the field of the spec unchanged.
@@ -31,7 +31,7 @@ pub(crate) struct SpecFlags {
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
     #[command(flatten)]
-    pub(crate) settings: SettingFlags,
+    pub(crate) settings: ServiceSettings,
     /// Limit CPUs (e.g., 0.5)
     #[arg(long, value_name = "DECIMAL", value_parser = size::nano_cpus)]
     pub(crate) limit_cpu: Option<i64>,

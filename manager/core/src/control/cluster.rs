@@ -34,6 +34,7 @@ pub(super) fn update(
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
+    validate::cluster_level(spec, store)?;
     crate::privileges::check_cluster(spec, store)?;
     crate::encryption::check_cluster(spec.encryption, store)?;
     let mut updated = Cluster::clone(cluster);

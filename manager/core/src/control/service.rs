@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Extended, VOLUME_AFFINITY, host};
+use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, host};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
@@ -28,22 +28,22 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec));
     warnings.extend(spec.unknown_extensions());
-    let settings = host::LABELS.into_iter().chain([VOLUME_AFFINITY]);
+    let settings = host::GROUP.labels().chain([VOLUME_AFFINITY]);
     for label in settings.filter(|label| spec.task.container.labels.contains_key(*label)) {
         warnings.push(format!(
             "{label} has no effect on a container: make it a label of the service \
              (deploy.labels in a stack file)"
         ));
     }
-    if !store.allows(Feature::VolumeAffinity) && spec.volume_affinity.take().is_some() {
-        warnings.push(format!(
-            "{VOLUME_AFFINITY} has no effect until all managers are upgraded"
-        ));
+    for row in ServiceSpec::extensions_above(store.level()) {
+        if matches!(row.below, Below::Warns(_)) && row.is_set(&spec) {
+            let label = row.label;
+            warnings.push(format!(
+                "{label} has no effect until all managers are upgraded"
+            ));
+        }
     }
-    // These options come from labels that an older release has stored. New ones were refused.
-    if !store.allows(Feature::HostOptions) && spec.task.container.host.is_some() {
-        Arc::make_mut(&mut spec.task).container.host = None;
-    }
+    spec.reset_extensions_above(store.level());
     if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \

@@ -2,28 +2,15 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{REBALANCE, SCHEDULE, UPDATE_CANARY};
-use shoal_proto::level::Feature;
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use super::calendar::Calendar;
-use crate::store::Store;
 
 /// Largest number of slots. The store keeps a task for each, and each check of the job reads them all.
 const MAX_COMPLETIONS: u64 = 10_000;
 
-/// Refuses jobs and schedules below their level. The API calls this too, because an older leader cannot.
-pub fn check_level(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
-    if (spec.mode.is_job() || !spec.schedule.is_default()) && !store.allows(Feature::Jobs) {
-        return Err(Failure::invalid(
-            "jobs and schedules are available only after all managers are upgraded",
-        ));
-    }
-    Ok(())
-}
-
-pub(crate) fn validate(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
-    check_level(spec, store)?;
+pub(crate) fn validate(spec: &ServiceSpec) -> Result<(), Failure> {
     if spec.mode.is_job() {
         job(spec)
     } else if spec.schedule.is_default() {

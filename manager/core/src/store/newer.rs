@@ -129,7 +129,7 @@ pub fn restrict(store: &Store, changes: &mut [Change]) {
 
 /// A lower level has stored the labels of settings, but not their typed fields. An older release has also accepted
 /// invalid values, which stay without effect.
-fn extended<S: Extended + Clone>(spec: &S) -> S {
+fn extended<S: Extended>(spec: &S) -> S {
     spec.clone()
         .with_extensions()
         .unwrap_or_else(|_| spec.clone())
@@ -155,9 +155,12 @@ fn specs_of(stack: &mut Stack) -> impl Iterator<Item = &mut ServiceSpec> {
         .map(|service| &mut service.spec)
 }
 
-fn raise_stack(stored: &Stack) -> Option<Change> {
+fn raise_stack(stored: &Stack, level: u32) -> Option<Change> {
     let mut raised = stored.clone();
-    specs_of(&mut raised).for_each(|spec| *spec = extended(spec));
+    for spec in specs_of(&mut raised) {
+        inert::rename::<ServiceSpec>(&mut spec.labels, level);
+        *spec = extended(spec);
+    }
     (raised != *stored).then(|| Change::update(raised))
 }
 
@@ -189,10 +192,13 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     let services = store
         .services()
         .filter_map(|service| raise_service(service, store.level()));
+    let stacks = store
+        .stacks()
+        .filter_map(|stack| raise_stack(stack, store.level()));
     std::iter::once(Change::update(raised))
         .chain(nodes)
         .chain(services)
-        .chain(store.stacks().filter_map(|stack| raise_stack(stack)))
+        .chain(stacks)
         .collect()
 }
 

@@ -3,19 +3,15 @@
 use shoal_proto::error::Failure;
 use shoal_proto::extension::host::{GPUS, LIMIT_BANDWIDTH};
 use shoal_proto::level::Feature;
-use shoal_proto::object::Service;
 use shoal_proto::spec::{Gpus, Mount, ServiceSpec, is_plugin_name};
 
 use crate::privileges;
 use crate::store::Store;
 
-pub(super) fn check(
-    spec: &ServiceSpec,
-    own: Option<&Service>,
-    store: &Store,
-) -> Result<(), Failure> {
+pub(super) fn check(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    // Below their level, the options are refused or stay without effect.
     if !store.allows(Feature::HostOptions) {
-        return privileges::check_service_level(spec, own, store);
+        return Ok(());
     }
 
     let container = &spec.task.container;

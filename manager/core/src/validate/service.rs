@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
-use shoal_proto::extension::{REBALANCE, STOP_DELAY, UPDATE_CANARY};
+use shoal_proto::extension::REBALANCE;
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
@@ -54,14 +53,14 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
         )));
     }
 
-    job::validate(spec, store)?;
+    super::level::service_level(spec, own, store)?;
+    job::validate(spec)?;
     task(spec, store)?;
-    super::host::check(spec, own, store)?;
+    super::host::check(spec, store)?;
     if own.is_none_or(|own| own.spec.task != spec.task) {
         level(&spec.task, store)?;
     }
-    rollouts(spec, own, store)?;
-    check_port_level(spec, store)?;
+    rollouts(spec)?;
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
 
@@ -97,44 +96,7 @@ fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses new settings for rollouts below their level. The API asks too, because an older leader would ignore them.
-pub fn check_rollout_level(
-    spec: &ServiceSpec,
-    own: Option<&Service>,
-    store: &Store,
-) -> Result<(), Failure> {
-    for (label, feature, is_set) in [
-        (UPDATE_CANARY, Feature::Rollouts, spec.canaries.is_some()),
-        (REBALANCE, Feature::Rollouts, spec.rebalances),
-        (STOP_DELAY, Feature::StopDelay, spec.stop_delay_ms.is_some()),
-    ] {
-        // An older release may have stored the label, which must not block every update.
-        let is_new = own.is_none_or(|own| own.spec.labels.get(label) != spec.labels.get(label));
-        if is_set && is_new && !store.allows(feature) {
-            return Err(Failure::invalid(format!(
-                "{label} needs level {} of the cluster: upgrade all managers",
-                feature.level()
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses the settings of ports below their level. The API asks too, because an older leader would ignore them,
-/// and open the ports on all addresses.
-pub fn check_port_level(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
-    let ports = &spec.endpoint.ports;
-    if ports.iter().any(|port| !port.scopes.is_empty()) {
-        store.require(Feature::PortOptions, PUBLISH_ON)?;
-    }
-    if ports.iter().any(|port| port.keeps_client_address) {
-        store.require(Feature::PortOptions, CLIENT_ADDRESS)?;
-    }
-    Ok(())
-}
-
-fn rollouts(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(), Failure> {
-    check_rollout_level(spec, own, store)?;
+fn rollouts(spec: &ServiceSpec) -> Result<(), Failure> {
     if spec.rebalances && spec.mode.is_global() {
         return Err(Failure::invalid(format!(
             "{REBALANCE}=auto needs a replicated service"

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use shoal_node::control::{InitRequest, JoinRequest};
-use shoal_proto::extension::{
-    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended, HOLD_LEVEL, images,
-};
+use shoal_proto::extension::{Extended, Group, KEPT_IF_OMITTED};
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, Labels, LogDriver, RaftSpec};
 
@@ -74,13 +72,7 @@ pub(crate) fn cluster_spec(
             name: driver.name,
             options: driver.options,
         }),
-        heartbeat_rate: None,
-        node_down_after: None,
-        service_privileges: None,
-        image_policy: Default::default(),
-        node_remove_after: None,
-        drain_deadline: None,
-        encryption: shoal_proto::encryption::EncryptionSpec::default(),
+        ..ClusterSpec::default()
     };
     // The API's answer has no place for warnings.
     for warning in converted.unknown_extensions() {
@@ -91,18 +83,12 @@ pub(crate) fn cluster_spec(
     Ok(converted)
 }
 
-/// Returns the labels after an update. SDKs send only the labels that their caller names, which must not switch
-/// encryption or the image policy off, nor let the level rise.
+/// Returns the labels after an update.
 fn labels(mut given: Labels, base: &Labels) -> Labels {
     if given.is_empty() {
         return base.clone();
     }
-    let encryption = [ENCRYPT_NETWORKS, ENCRYPTION_PORT, ENCRYPTION_KEY_GENERATION];
-    for label in encryption
-        .into_iter()
-        .chain(images::LABELS)
-        .chain([HOLD_LEVEL])
-    {
+    for label in KEPT_IF_OMITTED.iter().flat_map(Group::labels) {
         if let Some(value) = base.get(label) {
             given
                 .entry(label.to_owned())
@@ -285,6 +271,8 @@ pub(crate) fn join_request(body: model::JoinBody) -> Result<JoinRequest, ApiErro
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::extension::{ENCRYPT_NETWORKS, HOLD_LEVEL};
+
     use super::*;
 
     #[test]

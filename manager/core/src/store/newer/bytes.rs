@@ -8,6 +8,7 @@ use std::time::Duration;
 use shoal_proto::cause::Cause;
 use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
+use shoal_proto::extension::Extended;
 use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
 use shoal_proto::job::Run;
@@ -182,6 +183,21 @@ fn encoded(level: u32) -> String {
         lines += &format!("{}\n", codec::encode(&object).escape_ascii());
     }
     lines
+}
+
+#[test]
+fn the_samples_have_the_settings_of_the_present_level() {
+    fn check<S: Extended>(sample: &S) {
+        for row in S::extensions_above(LEVEL - 1) {
+            assert!(row.is_set(sample), "the sample lacks {}", row.label);
+        }
+    }
+
+    let (Object::Cluster(cluster), Object::Service(service)) = (cluster(), service()) else {
+        panic!("the samples have other kinds");
+    };
+    check(&cluster.spec);
+    check(&service.spec);
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! The stored fields of each feature.
+//! The stored fields of each feature. The fields of settings are reset by their rows.
 
 use std::sync::Arc;
 
-use shoal_proto::encryption::EncryptionSpec;
+use shoal_proto::extension::Extended;
 use shoal_proto::image::DigestSource;
-use shoal_proto::job::{JobStatus, Schedule};
+use shoal_proto::job::JobStatus;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
@@ -74,19 +74,7 @@ impl Restrict for Object {
 
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
-        if !Feature::HostOptions.is_in(level) {
-            self.spec.service_privileges = None;
-        }
-        if !Feature::ImagePolicy.is_in(level) {
-            self.spec.image_policy = Default::default();
-        }
-        if !Feature::Encryption.is_in(level) {
-            self.spec.encryption = EncryptionSpec::default();
-        }
-        if !Feature::SuspectNodes.is_in(level) {
-            self.spec.node_down_after = None;
-            self.spec.heartbeat_rate = None;
-        }
+        self.spec.reset_extensions_above(level);
         if !Feature::RootRotation.is_in(level) {
             self.root_ca.external_cas.clear();
             self.root_ca.rotation = None;
@@ -98,14 +86,8 @@ impl Restrict for Cluster {
             self.user_ca = None;
             self.users.clear();
         }
-        if !Feature::NodeRemoval.is_in(level) {
-            self.spec.node_remove_after = None;
-        }
         if !Feature::Recoveries.is_in(level) {
             self.recovery = None;
-        }
-        if !Feature::Rollouts.is_in(level) {
-            self.spec.drain_deadline = None;
         }
     }
 }
@@ -178,30 +160,12 @@ impl Restrict for Service {
 impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         // The newer options of mounts are refused below their level.
-        if !Feature::HostOptions.is_in(level) && self.task.container.host.is_some() {
-            Arc::make_mut(&mut self.task).container.host = None;
-        }
-        if !Feature::VolumeAffinity.is_in(level) {
-            self.volume_affinity = None;
-        }
-        if !Feature::Jobs.is_in(level) {
-            self.schedule = Schedule::default();
-        }
+        self.reset_extensions_above(level);
         if !Feature::ClusterImages.is_in(level) {
             self.digest_source = DigestSource::Unknown;
         }
         if !Feature::ServiceDetails.is_in(level) {
             self.lone_amount = false;
-        }
-        if !Feature::Rollouts.is_in(level) {
-            self.canaries = None;
-            self.rebalances = false;
-        }
-        if !Feature::Listening.is_in(level) {
-            self.skips_port_wait = false;
-        }
-        if !Feature::StopDelay.is_in(level) {
-            self.stop_delay_ms = None;
         }
     }
 }

@@ -6,48 +6,40 @@
 
 use std::sync::Arc;
 
-use shoal_proto::extension::host::{LABELS, SERVICE_PRIVILEGES};
-use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
-use shoal_proto::extension::{ENCRYPT_NETWORKS, ENCRYPTION_PORT, images};
-use shoal_proto::level::Feature;
+use shoal_proto::extension::{Below, Extended, OldLabel};
 use shoal_proto::object::Service;
-use shoal_proto::spec::{ClusterSpec, Labels};
+use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
-/// Returns the spec with its label renamed, if `level`, at which it was stored, lacks the setting.
+/// Returns the spec with its labels renamed, if `level`, at which it was stored, lacks their settings.
 pub(super) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
     let mut spec = spec.clone();
-    if !Feature::HostOptions.is_in(level) {
-        rename(&mut spec.labels, &[SERVICE_PRIVILEGES]);
-    }
-    if !Feature::Encryption.is_in(level) {
-        rename(&mut spec.labels, &[ENCRYPT_NETWORKS, ENCRYPTION_PORT]);
-    }
-    if !Feature::ImagePolicy.is_in(level) {
-        rename(&mut spec.labels, &images::LABELS);
-    }
+    rename::<ClusterSpec>(&mut spec.labels, level);
     spec
 }
 
-/// Returns the service with the labels of both specs renamed, if `level` lacks their settings.
+/// Returns the service with the labels of its specs renamed, if `level` lacks their settings.
 pub(super) fn service(service: &Service, level: u32) -> Service {
     let mut service = service.clone();
-    let settings = [
-        (Feature::HostOptions, &LABELS[..]),
-        (Feature::PortOptions, &[CLIENT_ADDRESS, PUBLISH_ON]),
-    ];
-    for (_, labels) in settings.iter().filter(|(feature, _)| !feature.is_in(level)) {
-        rename(&mut service.spec.labels, labels);
-        if let Some(previous) = &mut service.previous_spec {
-            rename(&mut Arc::make_mut(previous).labels, labels);
-        }
+    rename::<ServiceSpec>(&mut service.spec.labels, level);
+    if let Some(previous) = &mut service.previous_spec {
+        rename::<ServiceSpec>(&mut Arc::make_mut(previous).labels, level);
+    }
+    if let Some(proven) = &mut service.proven {
+        rename::<ServiceSpec>(&mut Arc::make_mut(proven).spec.labels, level);
+    }
+    for former in &mut service.history {
+        rename::<ServiceSpec>(&mut Arc::make_mut(former).spec.labels, level);
     }
     service
 }
 
-fn rename(labels: &mut Labels, names: &[&str]) {
-    for name in names {
-        if let Some(value) = labels.remove(*name) {
-            labels.insert(format!("ignored.{name}"), value);
+pub(super) fn rename<S: Extended>(labels: &mut Labels, level: u32) {
+    for row in S::extensions_above(level) {
+        if let Below::Refused(_, old) | Below::RefusedIfNew(_, old) = row.below
+            && old == OldLabel::Renamed
+            && let Some(value) = labels.remove(row.label)
+        {
+            labels.insert(format!("ignored.{}", row.label), value);
         }
     }
 }

@@ -1,0 +1,126 @@
+//! Takes the row of every setting through every level.
+
+use std::fmt::Debug;
+
+use shoal_proto::error::Failure;
+use shoal_proto::extension::{Below, Extended, Extension, OldLabel};
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::{Cluster, Service};
+use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
+
+use crate::change::Change;
+use crate::store::Store;
+use crate::store::newer::{FIRST_LEVEL, LEVEL, raise, restrict};
+use crate::testing::{World, port, replicated};
+use crate::validate;
+
+/// A kind of spec, of which the store has one.
+trait Subject: Extended + Debug {
+    fn labelled(labels: Labels) -> Self;
+    fn check(&self, store: &Store) -> Result<(), Failure>;
+    fn put(self, store: &Store) -> Change;
+    fn stored(store: &Store) -> &Self;
+}
+
+impl Subject for ServiceSpec {
+    fn labelled(labels: Labels) -> Self {
+        let mut spec = replicated("web", 1);
+        spec.endpoint.ports = vec![port(80, 80)];
+        spec.labels = labels;
+        spec
+    }
+
+    fn check(&self, store: &Store) -> Result<(), Failure> {
+        validate::service_level(self, store.services().next().map(AsRef::as_ref), store)
+    }
+
+    fn put(self, _: &Store) -> Change {
+        Change::put(Service {
+            id: ServiceId::from_bits(1),
+            spec: self,
+            ..Service::default()
+        })
+    }
+
+    fn stored(store: &Store) -> &Self {
+        &store.services().next().unwrap().spec
+    }
+}
+
+impl Subject for ClusterSpec {
+    fn labelled(labels: Labels) -> Self {
+        Self {
+            labels,
+            ..Self::default()
+        }
+    }
+
+    fn check(&self, store: &Store) -> Result<(), Failure> {
+        validate::cluster_level(self, store)
+    }
+
+    fn put(self, store: &Store) -> Change {
+        Change::put(Cluster {
+            spec: self,
+            ..Cluster::clone(store.cluster().unwrap())
+        })
+    }
+
+    fn stored(store: &Store) -> &Self {
+        &store.cluster().unwrap().spec
+    }
+}
+
+fn commit(world: &mut World, mut changes: Vec<Change>) {
+    restrict(&world.store, &mut changes);
+    world.apply(&changes);
+}
+
+fn take_through<S: Subject>(row: &Extension<S>, first: u32) {
+    let label = row.label;
+    let case = format!("{label} from level {first}");
+    let with = |label: &str| S::labelled([(label.into(), row.example.into())].into());
+    let parsed = with(label).with_extensions().unwrap();
+    for other in S::extensions() {
+        let is_own = other.label == label && row.below != Below::Works;
+        assert_eq!(other.is_set(&parsed), is_own, "{label}, {}", other.label);
+    }
+
+    let (refuses_new, refuses_stored, old) = match row.below {
+        Below::Refused(_, old) if first < row.level() => (true, true, old),
+        Below::RefusedIfNew(_, old) if first < row.level() => (true, false, old),
+        _ => (false, false, OldLabel::Applied),
+    };
+    let mut world = World::with_level(0, first);
+    let refusal = parsed.check(&world.store).err();
+    assert_eq!(refusal.is_some(), refuses_new, "{case}");
+    assert!(refusal.is_none_or(|refusal| refusal.message.starts_with(label)));
+
+    // An older release stores the label without a check.
+    let put = parsed.clone().put(&world.store);
+    commit(&mut world, vec![put]);
+    assert_eq!(
+        parsed.check(&world.store).is_err(),
+        refuses_stored,
+        "{case}"
+    );
+
+    for level in first..=LEVEL {
+        let rise = raise(&world.store, level);
+        commit(&mut world, rise);
+        let expected = match old {
+            OldLabel::Renamed if level > first => with(&format!("ignored.{label}")),
+            _ if level < row.level() => with(label),
+            _ => parsed.clone(),
+        };
+        assert_eq!(*S::stored(&world.store), expected, "{case} at {level}");
+    }
+}
+
+#[test]
+fn every_setting_is_treated_as_its_row_says_at_every_level() {
+    for level in FIRST_LEVEL..=LEVEL {
+        ServiceSpec::extensions().for_each(|row| take_through(row, level));
+        ClusterSpec::extensions().for_each(|row| take_through(row, level));
+    }
+}

@@ -1,0 +1,229 @@
+//! The settings of a service. Those of its ports and its containers are in `ports` and `host`.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use super::row::{Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
+use super::{host, ports};
+use crate::job::{Missed, Overlap};
+use crate::level::Feature;
+use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
+
+pub const REBALANCE: &str = "shoal.rebalance";
+pub const SCHEDULE: &str = "shoal.schedule";
+pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
+pub const SCHEDULE_OVERLAP: &str = "shoal.schedule-overlap";
+pub const SCHEDULE_TIME_ZONE: &str = "shoal.schedule-time-zone";
+pub const STOP_DELAY: &str = "shoal.stop-delay";
+pub const UPDATE_CANARY: &str = "shoal.update-canary";
+pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
+pub const WAIT_FOR_PORT: &str = "shoal.wait-for-port";
+
+impl Extended for ServiceSpec {
+    const GROUPS: &'static [Group<Self>] = &[STORAGE, UPDATES, ports::GROUP, JOBS, host::GROUP];
+
+    fn labels(&self) -> &Labels {
+        &self.labels
+    }
+}
+
+const STORAGE: Group<ServiceSpec> = Group {
+    heading: "Storage",
+    rows: &[Extension {
+        label: VOLUME_AFFINITY,
+        help: "Keep tasks on the nodes that have their volumes",
+        flag: Flag::Choice("AFFINITY", &["preferred", "required", "none"]),
+        values: "preferred, required or none",
+        default: "preferred",
+        example: "required",
+        below: Below::Warns(Feature::VolumeAffinity),
+        set: set_volume_affinity,
+        reset: |spec| spec.volume_affinity = None,
+    }],
+};
+
+const UPDATES: Group<ServiceSpec> = Group {
+    heading: "Updates",
+    rows: &[
+        Extension {
+            label: UPDATE_CANARY,
+            help: "Number of tasks that an update replaces before it waits for `service promote`",
+            flag: Flag::Text("N"),
+            values: "a number of tasks, or 0 for none",
+            default: "0",
+            example: "1",
+            below: Below::RefusedIfNew(Feature::Rollouts, OldLabel::Applied),
+            set: set_canaries,
+            reset: |spec| spec.canaries = None,
+        },
+        Extension {
+            label: REBALANCE,
+            help: "Move tasks to nodes that join or return",
+            flag: Flag::Choice("MODE", &["auto", "manual"]),
+            values: "auto or manual",
+            default: "manual",
+            example: "auto",
+            below: Below::RefusedIfNew(Feature::Rollouts, OldLabel::Applied),
+            set: set_rebalances,
+            reset: |spec| spec.rebalances = false,
+        },
+        Extension {
+            label: WAIT_FOR_PORT,
+            help: "Let a new task without a health check run only once it listens, if earlier \
+                tasks did",
+            flag: Flag::Choice("MODE", &["auto", "never"]),
+            values: "auto or never",
+            default: "auto",
+            example: "never",
+            below: Below::Waits(Feature::Listening),
+            set: set_wait_for_port,
+            reset: |spec| spec.skips_port_wait = false,
+        },
+        Extension {
+            label: STOP_DELAY,
+            help: "Time that a task keeps running after it has left DNS and the load balancers",
+            flag: Flag::Text("DURATION"),
+            values: "a duration from 0s to 5m",
+            default: "0s",
+            example: "20s",
+            below: Below::RefusedIfNew(Feature::StopDelay, OldLabel::Applied),
+            set: set_stop_delay,
+            reset: |spec| spec.stop_delay_ms = None,
+        },
+    ],
+};
+
+const JOBS: Group<ServiceSpec> = Group {
+    heading: "Jobs",
+    rows: &[
+        Extension {
+            label: SCHEDULE,
+            help: "Run a job at the times of a cron expression (e.g., '0 3 * * *'; '' removes it)",
+            flag: Flag::Text("CRON"),
+            values: "a cron expression",
+            default: "none",
+            example: "0 3 * * *",
+            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
+            set: set_schedule,
+            reset: |spec| spec.schedule.cron = None,
+        },
+        Extension {
+            label: SCHEDULE_TIME_ZONE,
+            help: "Time zone of the schedule (e.g., Europe/Berlin)",
+            flag: Flag::Text("ZONE"),
+            values: "a time zone such as Europe/Berlin",
+            default: "UTC",
+            example: "Europe/Berlin",
+            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
+            set: set_schedule_time_zone,
+            reset: |spec| spec.schedule.time_zone = None,
+        },
+        Extension {
+            label: SCHEDULE_OVERLAP,
+            help: "Rule for a time that comes while the job runs",
+            flag: Flag::Choice("RULE", &["skip", "queue", "replace"]),
+            values: "skip, queue or replace",
+            default: "skip",
+            example: "queue",
+            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
+            set: set_schedule_overlap,
+            reset: |spec| spec.schedule.overlap = Overlap::default(),
+        },
+        Extension {
+            label: SCHEDULE_MISSED,
+            help: "Rule for times at which the cluster had no leader",
+            flag: Flag::Choice("RULE", &["run", "skip"]),
+            values: "run or skip",
+            default: "run",
+            example: "skip",
+            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
+            set: set_schedule_missed,
+            reset: |spec| spec.schedule.missed = Missed::default(),
+        },
+    ],
+};
+
+fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.volume_affinity = Some(match text.to_ascii_lowercase().as_str() {
+        "preferred" => VolumeAffinity::Preferred,
+        "required" => VolumeAffinity::Required,
+        "none" => VolumeAffinity::None,
+        _ => return None,
+    });
+    Some(())
+}
+
+fn set_canaries(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let count: u64 = text.parse().ok()?;
+    spec.canaries = (count > 0).then_some(count);
+    Some(())
+}
+
+fn set_rebalances(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.rebalances = match text.to_ascii_lowercase().as_str() {
+        "auto" => true,
+        "manual" => false,
+        _ => return None,
+    };
+    Some(())
+}
+
+fn set_wait_for_port(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.skips_port_wait = match text.to_ascii_lowercase().as_str() {
+        "auto" => false,
+        "never" => true,
+        _ => return None,
+    };
+    Some(())
+}
+
+/// The limit stays below the ten minutes for which an update lets a new task wait for the room of the old one.
+fn set_stop_delay(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let time = parse_duration(text)?;
+    let time_ms = NonZeroU32::new(time.as_millis().try_into().ok()?);
+    (time <= Duration::from_mins(5)).then(|| spec.stop_delay_ms = time_ms)
+}
+
+/// The leader checks the expression and the time zone, because it has to evaluate them.
+fn set_schedule(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    (!text.is_empty()).then(|| spec.schedule.cron = Some(text.to_owned()))
+}
+
+fn set_schedule_time_zone(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    (!text.is_empty()).then(|| spec.schedule.time_zone = Some(text.to_owned()))
+}
+
+fn set_schedule_overlap(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.schedule.overlap = match text.to_ascii_lowercase().as_str() {
+        "skip" => Overlap::Skip,
+        "queue" => Overlap::Queue,
+        "replace" => Overlap::Replace,
+        _ => return None,
+    };
+    Some(())
+}
+
+fn set_schedule_missed(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.schedule.missed = match text.to_ascii_lowercase().as_str() {
+        "run" => Missed::Run,
+        "skip" => Missed::Skip,
+        _ => return None,
+    };
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_delay_has_limits() {
+        let time_ms = |text| {
+            let mut spec = ServiceSpec::default();
+            set_stop_delay(&mut spec, text).map(|()| spec.stop_delay_ms)
+        };
+        assert_eq!(time_ms("1.5s"), Some(NonZeroU32::new(1500)));
+        assert_eq!(time_ms("0s"), Some(None));
+        assert_eq!(["-1s", "20", "5m1s", "9999h"].map(time_ms), [None; 4]);
+    }
+}
