@@ -87,6 +87,23 @@ mod tests {
     }
 
     #[test]
+    fn the_help_names_each_visible_command() {
+        let mut command = grammar().command_for_help();
+        let help = command.render_help().to_string();
+        // A command begins a line, or stands in the list of short forms.
+        let (groups, rest) = help.split_once("Short forms").unwrap();
+        let rows = groups
+            .lines()
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let short_forms = rest.lines().nth(1).unwrap().trim().split(", ");
+        let named = Vec::from_iter(rows.chain(short_forms));
+
+        for child in command.get_subcommands().filter(|one| !one.is_hide_set()) {
+            assert!(named.contains(&child.get_name()), "the help omits {child}");
+        }
+    }
+
+    #[test]
     fn the_whole_grammar_is_consistent_and_explained() {
         fn check(path: &str, command: &clap::Command) {
             let path = format!("{path} {}", command.get_name());

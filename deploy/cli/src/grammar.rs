@@ -151,7 +151,7 @@ impl Cli {
         let folder = config_folder(self.config);
         // These commands need no daemon, so they also work if the selected context is missing.
         let command = match self.command {
-            TopCommand::Completion(args) => return args.run(program),
+            TopCommand::Completion(args) => return args.run(program).await,
             TopCommand::Context(args) => return args.run(&self.host, &folder),
             TopCommand::Man(args) => return args.run(program),
             command => command,
@@ -270,6 +270,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
             "top",
             "inspect",
             "container",
+            "checkpoint",
             "compose",
         ],
     ),
@@ -277,7 +278,8 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
         "Images, networks, volumes",
         &[
             "build", "builder", "image", "images", "pull", "push", "login", "logout", "load",
-            "import", "save", "tag", "rmi", "advisory", "network", "volume",
+            "import", "save", "tag", "rmi", "search", "manifest", "registry", "advisory",
+            "network", "volume",
         ],
     ),
     (

@@ -123,7 +123,7 @@ impl Grammar {
     }
 
     /// Returns the top-level command, from which `--help` is generated.
-    fn command_for_help(self) -> Command {
+    pub fn command_for_help(self) -> Command {
         grammar::with_overview(flags::for_help(self.command()))
     }
 

@@ -3,6 +3,7 @@
 mod create;
 pub(crate) mod edit;
 pub(crate) mod flags;
+mod headings;
 mod history;
 mod list;
 mod logs;
@@ -64,6 +65,7 @@ enum ServiceCommand {
   shoal service cp web.2:/etc/nginx/nginx.conf ."
     )]
     Cp(CopyArgs),
+    #[command(mut_args = headings::assign)]
     Create(Box<create::CreateArgs>),
     /// Execute a command in a task on any node
     #[command(
@@ -101,6 +103,7 @@ Example:
   shoal service top web.2 -o pid,comm"
     )]
     Top(TopArgs),
+    #[command(mut_args = headings::assign)]
     Update(Box<update::UpdateArgs>),
     Why(why::WhyArgs),
 }
