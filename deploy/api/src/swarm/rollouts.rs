@@ -86,6 +86,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
         outcome: record.outcome.as_str().to_owned(),
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),
+        changes: None,
     };
 
     let mut all = Vec::from_iter(
@@ -99,6 +100,8 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
     for revision in &mut all {
         hide::service(&request.caller, &mut revision.spec);
     }
+    // Only now, so that the changes tell nothing about hidden values.
+    model::Revision::add_changes(&mut all);
     json(&all)
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceSpec;
+use super::{ServiceSpec, SpecChange};
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -47,4 +47,19 @@ pub struct Revision {
     pub message: String,
     /// The spec as a rollback would restore it: with the present number of replicas.
     pub spec: ServiceSpec,
+    /// The differences from the revision before; `None` for the oldest one, and from daemons up to 0.3.
+    pub changes: Option<Vec<SpecChange>>,
+}
+
+impl Revision {
+    /// Fills in the changes that a history lacks. The oldest revision comes first.
+    pub fn add_changes(history: &mut [Self]) {
+        let mut before = None;
+        for Self { spec, changes, .. } in history {
+            if changes.is_none() {
+                *changes = before.map(|before| SpecChange::between(before, spec));
+            }
+            before = Some(&*spec);
+        }
+    }
 }

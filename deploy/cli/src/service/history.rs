@@ -1,9 +1,6 @@
 //! The `service history` command.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
-use serde_json::{Value, json};
 use shoal_api_types::Revision;
 
 use super::steer::path;
@@ -24,9 +21,6 @@ const LISTING: Listing = Listing {
     table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.Changes}}\t{{.Error}}",
     quiet: "{{.Revision}}",
 };
-
-/// Members whose names add nothing to those of their own members.
-const WRAPPERS: [&str; 2] = ["TaskTemplate", "ContainerSpec"];
 
 /// List the last ten specs of a service, with their changes and outcomes
 #[derive(Debug, Args)]
@@ -50,14 +44,14 @@ pub(super) struct HistoryArgs {
 impl HistoryArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let request = context.client.get(path(&self.service, "history"));
-        let revisions: Vec<Revision> = request.decode().await?;
+        let mut revisions: Vec<Revision> = request.decode().await?;
+        // Daemons up to 0.3 send only the specs.
+        Revision::add_changes(&mut revisions);
 
         let mut rows = Vec::new();
-        let mut before = None;
         for revision in revisions {
-            let spec = json!(revision.spec);
-            let changed = changes("", before.as_ref().unwrap_or(&spec), &spec).join(", ");
-            before = Some(spec);
+            let changes = revision.changes.iter().flatten();
+            let changed = Vec::from_iter(changes.map(ToString::to_string)).join(", ");
             rows.push(row([
                 ("Revision", revision.number.to_string()),
                 (
@@ -89,75 +83,5 @@ impl HistoryArgs {
             short.extend(part.chars().take(7).chain(part.chars().skip(64)));
         }
         ellipsis(&short, width)
-    }
-}
-
-/// Describes each difference between two values of the member `name`.
-fn changes(name: &str, old: &Value, new: &Value) -> Vec<String> {
-    if old == new {
-        return Vec::new();
-    }
-    if old.is_object() || new.is_object() {
-        let objects = [old, new].into_iter().filter_map(Value::as_object);
-        let keys = BTreeSet::from_iter(objects.flat_map(|object| object.keys()));
-        let of_member = |key: &String| changes(&member(name, key), &old[key], &new[key]);
-        return keys.into_iter().flat_map(of_member).collect();
-    }
-
-    let items = [only_in('-', old, new), only_in('+', new, old)].concat();
-    if items.is_empty() {
-        vec![format!("{name}: {} -> {}", text(old), text(new))]
-    } else {
-        vec![format!("{name}: {}", items.join(" "))]
-    }
-}
-
-fn member(parent: &str, key: &str) -> String {
-    match parent {
-        "" if WRAPPERS.contains(&key) => String::new(),
-        "" => key.to_owned(),
-        _ => format!("{parent}.{key}"),
-    }
-}
-
-/// Returns the items of `list` that `other` lacks, each behind a sign.
-fn only_in(sign: char, list: &Value, other: &Value) -> Vec<String> {
-    let items = list.as_array().into_iter().flatten();
-    items
-        .filter(|item| other.as_array().is_none_or(|all| !all.contains(item)))
-        .map(|item| format!("{sign}{}", text(item)))
-        .collect()
-}
-
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "none".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn changes_name_members_and_the_items_of_lists() {
-        let spec = |labels: Value, container: Value| json!({"Labels": labels, "TaskTemplate": {"ContainerSpec": container}});
-        let old = json!({"Args": ["a", "b"], "Env": ["A=1", "B=1"], "Image": "web:1"});
-        let new = json!({"Args": ["b", "a"], "Env": ["A=1", "B=2"], "Image": "web:2"});
-        assert_eq!(
-            changes(
-                "",
-                &spec(Value::Null, old),
-                &spec(json!({"team": "x"}), new)
-            ),
-            [
-                "Labels.team: none -> x",
-                r#"Args: ["a","b"] -> ["b","a"]"#,
-                "Env: -B=1 +B=2",
-                "Image: web:1 -> web:2",
-            ]
-        );
     }
 }

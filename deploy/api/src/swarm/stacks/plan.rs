@@ -1,15 +1,14 @@
 //! Shows the plan of a deployment. It has names and no values, because any setting may hold a password.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
 use shoal_manager_core::control::stack::Preview;
 use shoal_manager_core::stack::Action;
 use shoal_manager_core::store::Store;
 use shoal_proto::spec::ServiceSpec;
 
 use crate::swarm::convert;
-use crate::swarm::model::{StackAction, StackChange, StackPlan};
+use crate::swarm::model::{SpecChange, StackAction, StackChange, StackPlan};
 
 pub(super) fn shown(before: &Store, mut preview: Preview) -> StackPlan {
     let resources = preview.resources.iter();
@@ -50,65 +49,25 @@ fn change(kind: &str, name: &str, action: Action) -> StackChange {
 }
 
 fn changed_fields(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let old = fields(old);
-    let new = fields(new);
-    let names = BTreeSet::from_iter(old.keys().chain(new.keys()));
-    names
-        .into_iter()
-        .filter(|name| old.get(*name) != new.get(*name))
-        .cloned()
-        .collect()
-}
+    let shown = convert::service_spec_json;
+    let mut fields = BTreeSet::new();
+    for change in SpecChange::between(&shown(old), &shown(new)) {
+        if change.field == "Env" {
+            let entries = change.removed.iter().chain(&change.added);
+            let names = entries.filter_map(|entry| entry.split('=').next());
+            fields.extend(names.map(|name| format!("Env.{name}")));
+        } else {
+            fields.insert(change.field);
+        }
+    }
 
-/// Returns the settings of a spec by their names in the API.
-fn fields(spec: &ServiceSpec) -> BTreeMap<String, Value> {
-    let mut shown = convert::service_spec_json(spec);
     // This label only repeats the image.
-    shown.labels.remove(super::images::IMAGE_LABEL);
-    let mut container = shown
-        .task_template
-        .container_spec
-        .take()
-        .unwrap_or_default();
-
-    let mut all = BTreeMap::new();
-    for entry in std::mem::take(&mut container.env) {
-        let name = entry.split('=').next().unwrap_or_default();
-        all.insert(format!("Env.{name}"), json!(entry));
+    fields.remove(&format!("Labels.{}", super::images::IMAGE_LABEL));
+    // The API's form of a spec has no login.
+    if old.task.container.registry_auth != new.task.container.registry_auth {
+        fields.insert("RegistryAuth".to_owned());
     }
-    flatten(
-        "ContainerLabels",
-        json!(std::mem::take(&mut container.labels)),
-        &mut all,
-    );
-    flatten(
-        "RegistryAuth",
-        json!(spec.task.container.registry_auth.header()),
-        &mut all,
-    );
-    flatten("", json!(container), &mut all);
-    flatten(
-        "",
-        json!(std::mem::take(&mut shown.task_template)),
-        &mut all,
-    );
-    flatten("", json!(shown), &mut all);
-    all
-}
-
-fn flatten(path: &str, value: Value, all: &mut BTreeMap<String, Value>) {
-    match value {
-        Value::Null => {}
-        Value::Object(members) => {
-            let dot = if path.is_empty() { "" } else { "." };
-            for (name, member) in members {
-                flatten(&format!("{path}{dot}{name}"), member, all);
-            }
-        }
-        plain => {
-            all.insert(path.to_owned(), plain);
-        }
-    }
+    Vec::from_iter(fields)
 }
 
 #[cfg(test)]
