@@ -60,7 +60,6 @@ pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_api_types::Exposure;
 pub use shoal_node::control::NodeControl;
-pub use swarm::services::status as service_status;
 pub use swarm::users::UserEndpoint;
 pub use version::ApiVersion;
 

@@ -29,6 +29,7 @@ mod draft;
 pub mod drain;
 pub mod encryption;
 mod enforcer;
+pub mod health;
 pub mod hosts;
 pub mod images;
 pub mod job;

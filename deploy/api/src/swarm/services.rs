@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
+use shoal_manager_core::health::TaskCounts;
 use shoal_manager_core::is_up_to_date;
-use shoal_manager_core::job::Progress;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::newer::Restrict;
 use shoal_manager_core::validate::service_level;
@@ -49,19 +49,11 @@ pub(crate) fn lacks_node(store: &Store, task: &Task) -> bool {
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
-/// Counts the running and the desired tasks of a service.
-pub fn status(store: &Store, service: &Service) -> model::ServiceStatus {
-    let progress = Progress::of(store, service);
-    let desired_tasks = match service.spec.mode {
-        ServiceMode::Replicated { replicas } => replicas,
-        ServiceMode::Global => store.wanted_nodes(service.id),
-        ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
-        ServiceMode::GlobalJob => progress.total() - progress.completed,
-    };
+pub(super) fn status(tasks: TaskCounts) -> model::ServiceStatus {
     model::ServiceStatus {
-        running_tasks: store.running_tasks(service.id),
-        desired_tasks,
-        completed_tasks: progress.completed,
+        running_tasks: tasks.running,
+        desired_tasks: tasks.desired,
+        completed_tasks: tasks.completed,
     }
 }
 
@@ -93,7 +85,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .filter(|service| passes(service, &filters))
         .map(|service| {
             let mut shown = shown(&request.caller, &cluster, service);
-            shown.service_status = with_status.then(|| status(&cluster, service));
+            shown.service_status = with_status.then(|| status(TaskCounts::of(&cluster, service)));
             shown
         });
     json(&services.collect::<Vec<_>>())
@@ -373,7 +365,7 @@ mod tests {
     fn status_counts_running_and_desired_tasks() {
         let store = test_store::store();
         let service = store.service(SERVICE).expect("service");
-        let status = status(&store, service);
+        let status = status(TaskCounts::of(&store, service));
         assert_eq!((status.running_tasks, status.desired_tasks), (1, 2));
     }
 

@@ -3,28 +3,20 @@
 pub(crate) mod tasks;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use shoal_manager_core::hosts::problems;
-use shoal_manager_core::is_up_to_date;
+use shoal_manager_core::health::{Health, ManagerFault, NodeHealth, ServiceHealth};
 use shoal_manager_core::store::Store;
 use shoal_proto::object::{Node, Service, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::stack::NAMESPACE_LABEL;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
-use super::model::TaskPhase;
 use super::{model, services};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
-
-/// A service that crashes again and again has all its tasks now and then. Its failures count for
-/// this long, so that it does not look healthy in between.
-const RECENT: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, ApiError> {
     let cluster = Cluster::open(&context).await?;
@@ -44,7 +36,12 @@ pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, 
 fn node(store: &Store, node: &Node, manager: Option<model::ManagerStatus>) -> model::NodeSummary {
     let usage = store.node_usage(node.id);
     let resources = node.description.as_ref().map(|known| &known.resources);
-    let problems = problems(store, node).into_iter();
+    let fault = match manager.as_ref().map(|status| status.reachability.as_str()) {
+        Some("unreachable") => Some(ManagerFault::Unreachable),
+        Some("diverged") => Some(ManagerFault::Diverged),
+        _ => None,
+    };
+    let rated = NodeHealth::of(store, node, fault);
 
     model::NodeSummary {
         id: node.id.to_string(),
@@ -62,44 +59,34 @@ fn node(store: &Store, node: &Node, manager: Option<model::ManagerStatus>) -> mo
             total: resources.map_or(0, |all| all.memory_bytes),
             reserved: usage.map_or(0, |usage| usage.memory_bytes),
         },
-        problems: problems.map(|problem| problem.message).collect(),
+        problems: rated.problems.into_iter().map(|one| one.message).collect(),
+        health: health(rated.health),
     }
 }
 
 fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::ServiceSummary {
-    let mut recent_failures = 0;
-    let mut newest_error = None;
-    for task in store.notable_tasks(service.id) {
-        // A program that puts itself into the background exits without an error, again and again.
-        let has_quit = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
-        let error = if has_quit {
-            "the container exited with code 0"
-        } else {
-            &task.status.error
-        };
-        if error.is_empty() || !is_up_to_date(store, task, service) {
-            continue;
-        }
-        match tasks::phase(store, task) {
-            TaskPhase::Failed => recent_failures += usize::from(now.since(task.ended_at) < RECENT),
-            TaskPhase::Waiting | TaskPhase::Starting => {}
-            _ if has_quit => {}
-            _ => continue,
-        }
-        newest_error = newest_error.max(Some((task.meta.created_at, error)));
-    }
-
+    let rated = ServiceHealth::of(store, service, now);
     model::ServiceSummary {
         id: service.id.to_string(),
         name: service.spec.name.clone(),
         stack: service.spec.labels.get(NAMESPACE_LABEL).cloned(),
         image: service.spec.task.container.image.clone(),
         mode: services::mode_name(service),
-        status: services::status(store, service),
+        status: services::status(rated.tasks),
         update: service.update_status.as_ref().map(update),
         run_state: service.job.run().map(|run| run.state.as_str()),
-        recent_failures,
-        error: newest_error.map(|(_, error)| error.to_owned()),
+        recent_failures: rated.recent_failures,
+        error: rated.error.map(str::to_owned),
+        health: health(rated.health),
+    }
+}
+
+fn health(Health { condition, reason }: Health) -> model::HealthSummary {
+    let (state, urgency) = condition.name_and_urgency();
+    model::HealthSummary {
+        state,
+        urgency: urgency.as_str(),
+        reason,
     }
 }
 
@@ -117,12 +104,17 @@ fn update(status: &UpdateStatus) -> model::UpdateSummary {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use shoal_manager_core::change::Change;
     use shoal_proto::id::TaskId;
     use shoal_proto::object::Task;
+    use shoal_proto::task_state::TaskState;
 
     use super::super::test_store::{self, NODE, SERVICE};
     use super::*;
+
+    const RECENT: Duration = Duration::from_secs(5 * 60);
 
     #[test]
     fn a_node_counts_the_tasks_that_have_not_ended() {
@@ -141,6 +133,9 @@ mod tests {
             .unwrap();
 
         let summary = service(&store, store.service(SERVICE).unwrap(), Timestamp::ZERO);
+        let health =
+            serde_json::json!({"State": "down", "Urgency": "bad", "Reason": summary.error});
+        assert_eq!(serde_json::json!(summary)["Health"], health);
         assert!(summary.error.unwrap().contains("code 0"));
     }
 

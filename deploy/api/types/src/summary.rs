@@ -35,6 +35,18 @@ pub struct NodeSummary {
     pub nano_cpus: Reservation,
     pub memory_bytes: Reservation,
     pub problems: Vec<String>,
+    pub health: HealthSummary,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct HealthSummary {
+    /// For example `healthy`, `draining` or `update failed`.
+    pub state: &'static str,
+    /// `bad`, `warn`, `busy`, `idle` or `good`.
+    pub urgency: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -64,6 +76,7 @@ pub struct ServiceSummary {
     pub recent_failures: usize,
     /// The error of the newest task that waits or has failed; `None` if there is no such task.
     pub error: Option<String>,
+    pub health: HealthSummary,
 }
 
 #[derive(Debug, Clone, Serialize)]

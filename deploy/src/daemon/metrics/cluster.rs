@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_manager::MemberStatus;
+use shoal_manager_core::health::TaskCounts;
 use shoal_manager_core::store::{NodeUsage, Store};
 use shoal_proto::id::NodeId;
 use shoal_proto::job::RunState;
@@ -80,11 +81,8 @@ fn add_services(page: &mut Page, store: &Store, services: &[&Service]) {
             continue;
         }
 
-        let status = shoal_api::service_status(store, service);
-        replicas.push((
-            labels(service),
-            (status.desired_tasks, status.running_tasks),
-        ));
+        let tasks = TaskCounts::of(store, service);
+        replicas.push((labels(service), (tasks.desired, tasks.running)));
         updates.push((labels_with(service, "state", update_state(service)), 1));
     }
 

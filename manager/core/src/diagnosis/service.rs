@@ -6,10 +6,10 @@ use std::sync::Arc;
 use shoal_proto::id::NodeId;
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::rollout::Hold;
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
+use crate::health::{self, Condition};
 use crate::hosts::problems;
 use crate::restart::has_ended_by_itself;
 use crate::revision::beyond_previous;
@@ -71,35 +71,31 @@ fn of_update(service: &Service, status: &UpdateStatus) -> Option<Finding> {
         .and(service.last_good())
         .map_or("", |_| "--to last-good ");
     let message = &status.message;
-    Some(match (status.hold, status.state) {
-        (Some(Hold::Canary), _) => Finding::waiting(Kind::Canary, message),
-        (Some(Hold::User), _) => {
+    Some(match (health::of_update(status)?.0, status.state) {
+        (Condition::Canary, _) => Finding::waiting(Kind::Canary, message),
+        (Condition::UpdateHeld, _) => {
             Finding::waiting(Kind::UpdatePaused, "a user has paused the update")
                 .advise(format!("`shoal service resume {name}` continues it"))
         }
-        (None, UpdateState::Paused) => Finding::problem(Kind::UpdatePaused, message).advise(
-            format!("update the service again, or run `shoal service rollback {target}{name}`"),
+        (Condition::UpdateFailed, UpdateState::Paused) => {
+            Finding::problem(Kind::UpdatePaused, message).advise(format!(
+                "update the service again, or run `shoal service rollback {target}{name}`"
+            ))
+        }
+        (Condition::UpdateFailed, _) => Finding::problem(Kind::UpdatePaused, message).advise(
+            format!("`shoal service history {name}` shows the specs that have worked"),
         ),
-        (None, UpdateState::RollbackPaused) => Finding::problem(Kind::UpdatePaused, message)
-            .advise(format!(
-                "`shoal service history {name}` shows the specs that have worked"
-            )),
         _ if !status.rollback_reason.is_empty() => Finding::problem(Kind::RolledBack, message)
             .advise(format!(
                 "`shoal service history {name}` shows the change that failed"
             )),
-        (None, state) if state.is_running() => Finding::waiting(Kind::Updating, message),
-        _ => return None,
+        _ => Finding::waiting(Kind::Updating, message),
     })
 }
 
 /// Returns the last failed task of a failed update. Its slot may look well, because an old task runs there.
 fn culprit<'a>(case: Case<'a>, status: &UpdateStatus) -> Option<&'a Arc<Task>> {
-    let is_paused = matches!(
-        status.state,
-        UpdateState::Paused | UpdateState::RollbackPaused
-    );
-    let failed_version = if is_paused && status.hold.is_none() {
+    let failed_version = if health::of_update(status)?.0 == Condition::UpdateFailed {
         case.service.spec_version
     } else if status.rollback_reason.is_empty() {
         return None;

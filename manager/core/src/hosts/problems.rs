@@ -31,7 +31,8 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
             service: None,
         });
     }
-    if node.status.is_responsive() && store.has_disk_pressure(node.id) {
+    let is_full = node.description.iter().any(|own| own.has_disk_pressure);
+    if node.status.is_responsive() && is_full {
         problems.push(Problem {
             kind: "disk",
             message: "the disk is nearly full, so the node takes no new tasks: free some space"
@@ -39,7 +40,7 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
             service: None,
         });
     }
-    if let Some(host) = report(node).filter(|_| answers_probes(node)) {
+    if let Some(host) = report(node).filter(|host| has_faults(host) && answers_probes(node)) {
         let tunnel_port = encryption::settings(store).tunnel.port;
         problems.extend(of_paths(
             store,
@@ -53,6 +54,11 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
     }
     problems.extend(of_encryption(store, node));
     problems
+}
+
+/// Lists ask about thousands of nodes, and nearly all of them have no fault.
+fn has_faults(host: &HostNetwork) -> bool {
+    !(host.faulty_paths.is_empty() && host.faulty_tunnels.is_empty() && host.taken_ports.is_empty())
 }
 
 fn of_encryption(store: &Store, node: &Node) -> Option<Problem> {

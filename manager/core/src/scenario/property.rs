@@ -1,6 +1,8 @@
 //! Property tests with random events: the invariants hold at every moment, and after all failures
 //! have ended, the cluster reaches the desired state.
 
+mod health;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use shoal_manager_core::change::Object;
+use shoal_manager_core::health::TaskCounts;
 use shoal_manager_core::stack::{Progress, progress};
 use shoal_manager_core::store::Store;
 use shoal_proto::object::{Service, Task};
@@ -79,12 +80,12 @@ fn step(progress: Progress) -> StackProgress {
 }
 
 fn unmanaged(store: &Store, service: &Service) -> StackProgress {
-    let status = services::status(store, service);
+    let tasks = TaskCounts::of(store, service);
     StackProgress {
         name: service.spec.name.clone(),
         phase: StackPhase::Done,
-        ready_tasks: status.running_tasks,
-        desired_tasks: status.desired_tasks,
+        ready_tasks: tasks.running,
+        desired_tasks: tasks.desired,
         ..StackProgress::default()
     }
 }

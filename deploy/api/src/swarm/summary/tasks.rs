@@ -56,7 +56,7 @@ fn summaries<'a>(
     }
 }
 
-pub(super) fn phase(store: &Store, task: &Task) -> TaskPhase {
+fn phase(store: &Store, task: &Task) -> TaskPhase {
     let service = store.service(task.service_id);
     let is_current = || service.is_some_and(|service| is_up_to_date(store, task, service));
 

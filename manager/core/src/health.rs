@@ -1,0 +1,122 @@
+//! Decides how well a service or a node is. Lists and the dashboard only show the result.
+//!
+//! ## Design notes
+//! A list rates every service, so the health reads only the store's counters and the tasks with errors. The
+//! [diagnosis](crate::diagnosis) reads all tasks and nodes, and also finds troubles that leave the counters complete:
+//! a single crash, a taken port, a suspect node, or a node that a global service has given up.
+
+mod node;
+mod service;
+
+pub use self::node::{ManagerFault, NodeHealth};
+pub(crate) use self::service::of_update;
+pub use self::service::{ServiceHealth, TaskCounts};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Health {
+    pub condition: Condition,
+    /// Empty if there is nothing to explain.
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    // Services and nodes
+    Down,
+    // Services
+    Healthy,
+    Stopped,
+    Starting,
+    Degraded,
+    Restarting,
+    Updating,
+    Canary,
+    UpdateHeld,
+    UpdateFailed,
+    RollingBack,
+    RolledBack,
+    // Jobs
+    Scheduled,
+    Running,
+    Completed,
+    Failed,
+    Replaced,
+    // Nodes
+    Ready,
+    Joining,
+    Impaired,
+    Unreachable,
+    Diverged,
+    Paused,
+    Draining,
+    Drained,
+    Left,
+}
+
+/// `Bad` and `Warn` need a person, `Busy` needs time, and `Idle` is out of work on purpose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    Bad,
+    Warn,
+    Busy,
+    Idle,
+    Good,
+}
+
+impl Condition {
+    pub const fn name_and_urgency(self) -> (&'static str, Urgency) {
+        match self {
+            Self::Down => ("down", Urgency::Bad),
+            Self::Healthy => ("healthy", Urgency::Good),
+            Self::Stopped => ("stopped", Urgency::Idle),
+            Self::Starting => ("starting", Urgency::Busy),
+            Self::Degraded => ("degraded", Urgency::Warn),
+            Self::Restarting => ("restarting", Urgency::Warn),
+            Self::Updating => ("updating", Urgency::Busy),
+            Self::Canary => ("canary", Urgency::Warn),
+            Self::UpdateHeld => ("paused", Urgency::Warn),
+            Self::UpdateFailed => ("update failed", Urgency::Bad),
+            Self::RollingBack => ("rolling back", Urgency::Busy),
+            Self::RolledBack => ("rolled back", Urgency::Warn),
+            Self::Scheduled => ("scheduled", Urgency::Idle),
+            Self::Running => ("running", Urgency::Busy),
+            Self::Completed => ("completed", Urgency::Good),
+            Self::Failed => ("failed", Urgency::Bad),
+            Self::Replaced => ("replaced", Urgency::Idle),
+            Self::Ready => ("ready", Urgency::Good),
+            Self::Joining => ("joining", Urgency::Busy),
+            Self::Impaired => ("impaired", Urgency::Warn),
+            Self::Unreachable => ("unreachable", Urgency::Bad),
+            Self::Diverged => ("diverged", Urgency::Bad),
+            Self::Paused => ("paused", Urgency::Idle),
+            Self::Draining => ("draining", Urgency::Busy),
+            Self::Drained => ("drained", Urgency::Idle),
+            Self::Left => ("left", Urgency::Idle),
+        }
+    }
+
+    fn because(self, reason: impl Into<String>) -> Health {
+        Health {
+            condition: self,
+            reason: reason.into(),
+        }
+    }
+}
+
+impl From<Condition> for Health {
+    fn from(condition: Condition) -> Self {
+        condition.because(String::new())
+    }
+}
+
+impl Urgency {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+            Self::Busy => "busy",
+            Self::Idle => "idle",
+            Self::Good => "good",
+        }
+    }
+}
