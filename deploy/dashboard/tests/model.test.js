@@ -1,9 +1,9 @@
 /** @import { Node, Service } from "../web/api/types" */
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { changedSettings, describeAttributes } from "../web/model/changes.js";
+import { describeAttributes } from "../web/model/changes.js";
 import { abridged, bytes } from "../web/model/format.js";
-import { concerns, serviceHealth } from "../web/model/health.js";
+import { concerns, healthOf } from "../web/model/health.js";
 import { Lines } from "../web/model/lines.js";
 import { LogDecoder } from "../web/model/log.js";
 import { Tail } from "../web/model/tail.js";
@@ -19,8 +19,6 @@ const SERVICE = {
   DesiredTasks: 2,
   CompletedTasks: 0,
   Update: null,
-  RunState: null,
-  RecentFailures: 0,
   Error: null,
 };
 
@@ -35,37 +33,26 @@ const NODE = {
   Tasks: 1,
   NanoCpus: { Total: 0, Reserved: 0 },
   MemoryBytes: { Total: 0, Reserved: 0 },
-  Problems: [],
+  Health: { State: "ready", Urgency: "good" },
 };
 
-test("a service has a problem only while something is wrong", () => {
-  const paused = { State: "paused", Message: "", Hold: null, RollbackReason: "" };
-  /** @type {Record<string, Partial<Service>>} */
-  const cases = {
-    Healthy: { Error: "exit 1", RecentFailures: 1 },
-    Restarting: { Error: "exit 1", RecentFailures: 2 },
-    Starting: { RunningTasks: 0 },
-    Down: { RunningTasks: 0, Error: "no suitable node" },
-    Degraded: { RunningTasks: 1, Error: "no suitable node" },
-    Stopped: { RunningTasks: 0, DesiredTasks: 0, Error: "exit 1" },
-    Completed: { RunningTasks: 0, Mode: "replicated-job", RunState: "completed" },
-    Canary: { Update: { ...paused, Hold: "canary" } },
-    "Update failed": { Update: paused },
-    "Rolled back": { Update: { ...paused, State: "rollback_completed", RollbackReason: "exit 1" } },
-  };
-  for (const [label, change] of Object.entries(cases)) {
-    assert.equal(serviceHealth({ ...SERVICE, ...change }).label, label);
-  }
+test("only the daemon decides the health", () => {
+  const absent = { ...SERVICE, RunningTasks: 0, Error: "exit 1" };
+  assert.equal(healthOf(absent).label, "Unknown");
+
+  const shown = healthOf({ ...absent, Health: { State: "rolled back", Urgency: "warn" } });
+  assert.deepEqual(shown, { tone: "warn", label: "Rolled back", reason: "" });
 });
 
 test("the worst concern comes first, and a drained node is none", () => {
+  /** @type {Node[]} */
   const Nodes = [
     NODE,
-    { ...NODE, Name: "draining", Availability: "drain" },
-    { ...NODE, Name: "drained", Availability: "drain", Tasks: 0 },
-    { ...NODE, Name: "full", Problems: ["the disk is nearly full"] },
-    { ...NODE, Name: "w10", State: "down" },
-    { ...NODE, Name: "w9", State: "down" },
+    { ...NODE, Name: "draining", Health: { State: "draining", Urgency: "busy" } },
+    { ...NODE, Name: "drained", Health: { State: "drained", Urgency: "idle" } },
+    { ...NODE, Name: "full", Health: { State: "impaired", Urgency: "warn" } },
+    { ...NODE, Name: "w10", Health: { State: "down", Urgency: "bad" } },
+    { ...NODE, Name: "w9", Health: { State: "down", Urgency: "bad" } },
   ];
   const names = concerns({ Nodes, Services: [SERVICE] }, []).map((one) => one.Name);
   assert.deepEqual(names, ["w9", "w10", "full", "draining"]);
@@ -95,12 +82,6 @@ test("endless lines and streams are bounded", async () => {
     for (const item of [1, 2, 3]) tail.add([item]);
   });
   assert.deepEqual(kept, [2, 3]);
-});
-
-test("a revision names its changed settings without their values", () => {
-  const before = { Name: "a", TaskTemplate: { ContainerSpec: { Image: "a:1", User: "me" } } };
-  const after = { Name: "a", TaskTemplate: { ContainerSpec: { Image: "a:1", Env: ["KEY=1"] } } };
-  assert.deepEqual(changedSettings(before, after), ["User", "Env"]);
 });
 
 test("an event pairs old and new values", () => {

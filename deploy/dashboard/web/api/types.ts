@@ -11,6 +11,12 @@ export interface Amount {
   Used?: number | null;
 }
 
+interface Health {
+  State: string;
+  Urgency: "bad" | "warn" | "busy" | "idle" | "good";
+  Reason?: string;
+}
+
 export interface Node {
   ID: string;
   Name: string;
@@ -21,7 +27,7 @@ export interface Node {
   Tasks: number;
   NanoCpus: Amount;
   MemoryBytes: Amount;
-  Problems: string[];
+  Health?: Health;
 }
 
 export interface NodeDetails {
@@ -58,10 +64,8 @@ export interface Service {
     State: string;
     Message: string;
     Hold: "canary" | "user" | null;
-    RollbackReason: string;
   } | null;
-  RunState: string | null;
-  RecentFailures: number;
+  Health?: Health;
   Error: string | null;
 }
 
@@ -82,6 +86,7 @@ export interface Revision {
   Outcome: string;
   Message: string;
   Spec: ServiceSpec;
+  Changes?: { Field: string }[] | null;
 }
 
 export interface Finding {

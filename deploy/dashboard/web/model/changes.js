@@ -1,9 +1,6 @@
-// Describes the changes that revisions and events stand for.
+// Describes the changes that events stand for.
 
 import { withoutDigest } from "./format.js";
-
-/** Members that only group others, and so say nothing about a change. */
-const GROUPS = ["TaskTemplate", "ContainerSpec"];
 
 /** Attributes that repeat the object or the action of an event. */
 const REPEATED = ["name", "service", "slot", "state", "desiredstate"];
@@ -15,17 +12,6 @@ const WORDS = {
   jobiteration: "run",
   exitCode: "exit status",
 };
-
-/**
- * Returns the names of the settings in which two specs differ.
- * @type {(before: Record<string, any>, after: Record<string, any>) => string[]}
- */
-export function changedSettings(before, after) {
-  return Object.keys({ ...before, ...after }).flatMap((name) => {
-    if (GROUPS.includes(name)) return changedSettings(before[name] ?? {}, after[name] ?? {});
-    return JSON.stringify(before[name]) === JSON.stringify(after[name]) ? [] : [name];
-  });
-}
 
 /**
  * Joins the attributes of an event, without its name and IDs.

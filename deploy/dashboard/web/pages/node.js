@@ -4,7 +4,7 @@
 import { edit, post } from "../api/client.js";
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
 import { bytes, capitalized, cores, counted } from "../model/format.js";
-import { isProblem, nodeHealth } from "../model/health.js";
+import { healthOf, isProblem } from "../model/health.js";
 import {
   ago,
   badge,
@@ -31,7 +31,7 @@ const NEARLY_FULL = 0.85;
 /** @param {{node: Node}} props */
 export function NodePage({ node }) {
   const tasks = useResource("/shoal/v1/nodes/*/tasks", node.ID);
-  const health = nodeHealth(node);
+  const health = healthOf(node);
 
   return [
     pageHeader(node.Name, {

@@ -1,6 +1,6 @@
 /** @import { Amount, Node } from "../api/types" */
 import { bytes, cores, count, counted } from "../model/format.js";
-import { nodeHealth, urgentFirst } from "../model/health.js";
+import { healthOf, urgentFirst } from "../model/health.js";
 import { badge, bar, button, link, muted, pageHeader } from "../parts/basics.js";
 import { html } from "../parts/html.js";
 import { table } from "../parts/table.js";
@@ -18,13 +18,13 @@ export function nodesPage(nodes) {
     table({
       title: "All nodes",
       wideOnly: ["Address", "CPU reserved", "Memory reserved"],
-      rows: urgentFirst(nodes, nodeHealth),
+      rows: urgentFirst(nodes, healthOf),
       whenEmpty: "No nodes.",
       identify: (node) => node.ID,
-      search: (node) => [node.Name, node.Addr, roleName(node), nodeHealth(node).label],
+      search: (node) => [node.Name, node.Addr, roleName(node), healthOf(node).label],
       columns: {
         Name: (node) => link(node.Name, "nodes", node.ID),
-        State: (node) => badge(nodeHealth(node)),
+        State: (node) => badge(healthOf(node)),
         Role: roleName,
         Address: (node) => html`<code>${node.Addr}</code>`,
         Tasks: (node) => count(node.Tasks),

@@ -5,7 +5,7 @@
 import { useState } from "preact/hooks";
 import { useResource } from "../api/resource.js";
 import { bytes, cores, count, counted, sum } from "../model/format.js";
-import { concerns, isJob, isProblem, nodeHealth, urgentFirst } from "../model/health.js";
+import { concerns, healthOf, isJob, isProblem, urgentFirst } from "../model/health.js";
 import {
   badge,
   bar,
@@ -33,11 +33,13 @@ export function OverviewPage({ summary }) {
   const all = concerns(summary, stacks.data ?? []);
   const problems = all.filter((one) => isProblem(one.health));
   const changes = all.filter((one) => !isProblem(one.health));
+  const isRated = Nodes.every((node) => node.Health);
   const text = `${counted(Services.length, "service")} on ${counted(Nodes.length, "node")}`;
 
   return html`
     ${pageHeader("Overview", { text })}
-    ${problems.length === 0 && notice("good", "Nothing needs your attention.")}
+    ${!isRated && notice("warn", "This daemon is too old to report health: upgrade it.")}
+    ${isRated && problems.length === 0 && notice("good", "Nothing needs your attention.")}
     ${h(Concerns, { title: "Needs attention", items: problems })}
     ${h(Concerns, { title: "In progress", items: changes })}
     <div class="figures">${figures(summary)}</div>
@@ -116,7 +118,7 @@ function reserved(title, amounts, format) {
 
 /** @param {Node[]} nodes */
 function nodeMap(nodes) {
-  const sorted = urgentFirst(nodes, nodeHealth);
+  const sorted = urgentFirst(nodes, healthOf);
   if (nodes.length <= NAMED_NODES) return html`<div class="tiles">${sorted.map(nodeTile)}</div>`;
 
   // A keyboard or a screen reader gets through the table of nodes faster.
@@ -125,7 +127,7 @@ function nodeMap(nodes) {
 
 /** @param {Node} node */
 function nodeTile(node) {
-  const { tone, label } = nodeHealth(node);
+  const { tone, label } = healthOf(node);
   return html`<a key=${node.ID} class="tile ${tone}" href=${href("nodes", node.ID)}>
     <strong>${node.Name}</strong>
     <small>${node.Manager ? "Manager" : "Worker"} · ${counted(node.Tasks, "task")}</small>
@@ -135,7 +137,7 @@ function nodeTile(node) {
 
 /** @param {Node} node */
 function nodeSquare(node) {
-  const { tone, label } = nodeHealth(node);
+  const { tone, label } = healthOf(node);
   return html`<a
     class=${tone}
     href=${href("nodes", node.ID)}

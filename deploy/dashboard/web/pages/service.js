@@ -4,7 +4,7 @@
 /** @import { View } from "../parts/html.js" */
 import { useResource } from "../api/resource.js";
 import { capitalized } from "../model/format.js";
-import { isJob, isProblem, serviceHealth } from "../model/health.js";
+import { healthOf, isJob, isProblem } from "../model/health.js";
 import {
   ago,
   badge,
@@ -49,7 +49,7 @@ export function ServicePage({ service, tab }) {
       parent: service.Stack
         ? [link("Stacks", "stacks"), link(service.Stack, "stacks", service.Stack)]
         : link("Services", "services"),
-      status: badge(serviceHealth(service)),
+      status: badge(healthOf(service)),
       text: [modeName(service), " · ", image(service.Image)],
       actions: serviceActions(service),
     }),
@@ -68,7 +68,7 @@ function content(tab, service, tasks) {
   const isOnlyHeld = service.Update?.Hold && !service.Error;
   const isAbsent = !isJob(service) && service.DesiredTasks > 0 && service.RunningTasks === 0;
   return [
-    (isAbsent || (isProblem(serviceHealth(service)) && !isOnlyHeld)) && h(Diagnosis, { service }),
+    (isAbsent || (isProblem(healthOf(service)) && !isOnlyHeld)) && h(Diagnosis, { service }),
     rollout(service, tasks),
     h(UsageCharts, { service }),
     h(TaskTable, { tasks, of: "service" }),

@@ -1,6 +1,6 @@
 /** @import { Service } from "../api/types" */
 import { capitalized, count, counted } from "../model/format.js";
-import { isJob, serviceHealth, urgentFirst } from "../model/health.js";
+import { healthOf, isJob, urgentFirst } from "../model/health.js";
 import { badge, bar, image, link, muted, pageHeader } from "../parts/basics.js";
 import { html } from "../parts/html.js";
 import { table } from "../parts/table.js";
@@ -21,13 +21,13 @@ export function serviceTable(title, services) {
   return table({
     title,
     wideOnly: ["Mode", "Stack"],
-    rows: urgentFirst(services, serviceHealth),
+    rows: urgentFirst(services, healthOf),
     whenEmpty: "No services yet. Start one with “shoal service create” or “shoal stack deploy”.",
     identify: (service) => service.ID,
-    search: (service) => [service.Name, service.Image, service.Mode, serviceHealth(service).label],
+    search: (service) => [service.Name, service.Image, service.Mode, healthOf(service).label],
     columns: {
       Name: (service) => link(service.Name, "services", service.Name),
-      State: (service) => badge(serviceHealth(service)),
+      State: (service) => badge(healthOf(service)),
       Tasks: replicas,
       Image: (service) => image(service.Image),
       Mode: (service) => muted(modeName(service)),

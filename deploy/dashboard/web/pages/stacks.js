@@ -5,7 +5,7 @@
 import { post } from "../api/client.js";
 import { useResource } from "../api/resource.js";
 import { counted } from "../model/format.js";
-import { outcome, serviceHealth, stackHealth, urgentFirst } from "../model/health.js";
+import { healthOf, outcome, stackHealth, urgentFirst } from "../model/health.js";
 import {
   ago,
   annotated,
@@ -59,7 +59,7 @@ function allStacks(stacks, services) {
 
 /** @param {Service[]} services */
 function tally(services) {
-  const states = urgentFirst(services, serviceHealth).map(serviceHealth);
+  const states = urgentFirst(services, healthOf).map(healthOf);
   const tones = new Map(states.map((state) => [state.label, state.tone]));
   const keys = [...tones].map(([label, tone]) => {
     const size = states.filter((state) => state.label === label).length;

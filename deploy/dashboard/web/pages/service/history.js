@@ -1,6 +1,5 @@
 /** @import { Revision, Service } from "../../api/types" */
 import { useResource } from "../../api/resource.js";
-import { changedSettings } from "../../model/changes.js";
 import { outcome } from "../../model/health.js";
 import { ago, annotated, badge, button, chips, image, loaded, muted } from "../../parts/basics.js";
 import { table } from "../../parts/table.js";
@@ -18,7 +17,7 @@ export function History({ service }) {
         Revision: (revision) => `#${revision.Number}`,
         Outcome: (revision) => annotated(badge(outcome(revision.Outcome)), revision.Message),
         Image: (revision) => image(revision.Spec.TaskTemplate.ContainerSpec.Image),
-        Changes: (revision) => changes(all[all.indexOf(revision) - 1], revision),
+        Changes: changes,
         Created: (revision) => ago(revision.CreatedAt),
         Action: (revision) =>
           revision === all.at(-1)
@@ -29,10 +28,9 @@ export function History({ service }) {
   );
 }
 
-/**
- * @param {Revision | undefined} before
- * @param {Revision} after
- */
-function changes(before, after) {
-  return before && chips(changedSettings(before.Spec, after.Spec));
+/** @param {Revision} revision */
+function changes({ Changes }) {
+  // Daemons up to 0.3 send no changes.
+  if (Changes === undefined) return muted("Unknown");
+  return chips([...new Set(Changes?.map(({ Field }) => Field.replace(/\..*/, "")))]);
 }
