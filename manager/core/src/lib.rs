@@ -32,6 +32,7 @@ mod enforcer;
 pub mod health;
 pub mod hosts;
 pub mod images;
+pub mod incident;
 pub mod job;
 mod lifted;
 pub mod lost_nodes;
@@ -57,7 +58,5 @@ mod testing;
 pub mod timeline;
 mod update;
 pub mod validate;
-
-pub use restart::restarted_by;
 
 pub use slot::is_up_to_date;

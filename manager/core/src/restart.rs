@@ -17,11 +17,11 @@ use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::change::{NewTask, Object, Source};
+use crate::change::{NewTask, Source};
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::store::{Event, Store};
+use crate::store::Store;
 
 /// A task that fails within this time after its start counts as crashed.
 pub(crate) const CRASH_WINDOW: Duration = Duration::from_secs(10);
@@ -85,17 +85,6 @@ pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
     policy.max_attempts == 0
         || !has_ended_by_itself(task)
         || attempts(&task.restart, &policy, end(task, now)).0 < policy.max_attempts
-}
-
-/// Returns the task that has ended by itself in this change, if its restart policy asks for a replacement.
-pub fn restarted_by(event: &Event) -> Option<&Task> {
-    let (Some(Object::Task(before)), Some(Object::Task(task))) = (&event.before, &event.after)
-    else {
-        return None;
-    };
-    let was_wanted =
-        before.desired_state <= TaskState::Running && !before.status.state.is_terminal();
-    (was_wanted && has_ended_by_itself(task) && should_restart(task, task.ended_at)).then_some(task)
 }
 
 /// Returns whether the task failed before it was running or soon afterwards. A missing image is no crash:

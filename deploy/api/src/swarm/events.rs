@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
-use shoal_manager_core::store::Event;
-use shoal_proto::object::{Network, Node, Service, Task, UpdateState};
-use shoal_proto::spec::ServiceMode;
+use shoal_manager_core::incident::{Fact, Incident, incidents};
+use shoal_proto::object::{Node, Task};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -47,7 +46,7 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) {
         let Watched::Events(changes) = watched else {
             continue;
         };
-        for event in changes.iter().filter_map(cluster_event).flat_map(steps) {
+        for event in changes.iter().flat_map(incidents).filter_map(event_of) {
             let events = context.engine.events();
             events.publish_scoped(
                 "swarm",
@@ -62,9 +61,6 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) {
 
 type Attributes = BTreeMap<String, String>;
 
-const OLD_STATE: &str = "updatestate.old";
-const NEW_STATE: &str = "updatestate.new";
-
 #[derive(Debug, PartialEq, Eq)]
 struct ClusterEvent {
     kind: &'static str,
@@ -73,70 +69,51 @@ struct ClusterEvent {
     attributes: Attributes,
 }
 
-/// Converts a change to an event. Returns `None` for changes that users do not see.
-fn cluster_event(change: &Event) -> Option<ClusterEvent> {
-    match change.after.as_ref().or(change.before.as_ref())? {
-        Object::Node(node) => {
-            let states = states(change, |object| match object {
-                Object::Node(node) => Some(&**node),
-                _ => None,
-            });
-            let id = node.id.to_string();
-            object_event("node", id, states, |_| false, node_name, node_changes)
-        }
-        Object::Service(service) => {
-            let states = states(change, |object| match object {
-                Object::Service(service) => Some(&**service),
-                _ => None,
-            });
-            object_event(
-                "service",
-                service.id.to_string(),
-                states,
-                |service| service.pending_delete,
-                |service| service.spec.name.clone(),
-                service_changes,
-            )
-        }
-        Object::Network(network) => {
-            let states = states(change, |object| match object {
-                Object::Network(network) => Some(&**network),
-                _ => None,
-            });
-            object_event(
-                "network",
-                network.id.to_string(),
-                states,
-                |network| network.pending_delete,
-                |network| network.spec.name.clone(),
-                network_changes,
-            )
-        }
-        Object::Secret(secret) => {
-            let attributes = name_only(&secret.spec.name);
-            Some(ClusterEvent {
-                kind: "secret",
-                action: action(change),
-                id: secret.id.to_string(),
-                attributes,
-            })
-        }
-        Object::Config(config) => {
-            let attributes = name_only(&config.spec.name);
-            Some(ClusterEvent {
-                kind: "config",
-                action: action(change),
-                id: config.id.to_string(),
-                attributes,
-            })
-        }
-        Object::Task(_) => change.task_that_left_data().and_then(data_left),
-        Object::Cluster(_)
-        | Object::Attachment(_)
-        | Object::Tag(_)
-        | Object::KeptImage(_)
-        | Object::Stack(_) => None,
+/// Returns `None` for incidents without an event of their own.
+fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
+    let (action, object, facts) = match incident {
+        Incident::Created(object) => ("create", object, Vec::new()),
+        Incident::Updated(object, facts) => ("update", object, facts),
+        Incident::Removed(object) => ("remove", object, Vec::new()),
+        Incident::DataLeft(task) => return data_left(task),
+        _ => return None,
+    };
+    let (kind, id, name) = match object {
+        Object::Node(node) => ("node", node.id.to_string(), node_name(node)),
+        Object::Service(service) => ("service", service.id.to_string(), &*service.spec.name),
+        Object::Network(network) => ("network", network.id.to_string(), &*network.spec.name),
+        Object::Secret(secret) => ("secret", secret.id.to_string(), &*secret.spec.name),
+        Object::Config(config) => ("config", config.id.to_string(), &*config.spec.name),
+        _ => return None,
+    };
+
+    let mut attributes = name_only(name);
+    for (old, new) in facts {
+        attributes.extend(attribute(old, "old"));
+        attributes.extend(attribute(new, "new"));
     }
+    Some(ClusterEvent {
+        kind,
+        action,
+        id,
+        attributes,
+    })
+}
+
+fn attribute(fact: Fact<'_>, suffix: &str) -> Option<(String, String)> {
+    let (key, value) = match fact {
+        Fact::Availability(availability) => ("availability", availability.as_str().to_owned()),
+        Fact::Role(role) => ("role", role.as_str().to_owned()),
+        Fact::State(state) => ("state", state.as_str().to_owned()),
+        Fact::Suspect(is_suspect) => ("suspect", is_suspect.to_string()),
+        Fact::DiskPressure(is_full) => ("diskpressure", is_full.to_string()),
+        Fact::Image(image) => ("image", image.to_owned()),
+        Fact::Replicas(replicas) => ("replicas", replicas?.to_string()),
+        Fact::Update(state) => ("updatestate", state?.as_str().to_owned()),
+        Fact::JobIteration(number) => ("jobiteration", number.to_string()),
+        Fact::JobState(state) => ("jobstate", state?.as_str().to_owned()),
+    };
+    Some((format!("{key}.{suffix}"), value))
 }
 
 fn data_left(task: &Task) -> Option<ClusterEvent> {
@@ -152,188 +129,25 @@ fn data_left(task: &Task) -> Option<ClusterEvent> {
     })
 }
 
-/// A rollback that replaces no task begins and ends in one change. Alerts wait for its beginning, so each step
-/// gets an event.
-fn steps(mut event: ClusterEvent) -> impl Iterator<Item = ClusterEvent> {
-    let is = |key, state: UpdateState| {
-        event
-            .attributes
-            .get(key)
-            .is_some_and(|text| text == state.as_str())
-    };
-    let is_both =
-        is(OLD_STATE, UpdateState::Updating) && is(NEW_STATE, UpdateState::RollbackCompleted);
-    let end = is_both.then(|| {
-        let started = UpdateState::RollbackStarted.as_str();
-        let mut attributes = event.attributes.clone();
-        attributes.retain(|key, _| key == "name" || key == NEW_STATE);
-        attributes.insert(OLD_STATE.to_owned(), started.to_owned());
-        event
-            .attributes
-            .insert(NEW_STATE.to_owned(), started.to_owned());
-        ClusterEvent {
-            id: event.id.clone(),
-            attributes,
-            ..event
-        }
-    });
-    std::iter::once(event).chain(end)
-}
-
-fn action(change: &Event) -> &'static str {
-    match (&change.before, &change.after) {
-        (None, _) => "create",
-        (_, None) => "remove",
-        _ => "update",
-    }
-}
-
 fn name_only(name: &str) -> Attributes {
     Attributes::from([("name".to_owned(), name.to_owned())])
 }
 
-/// An object before and after a change. `None` means that the object did not exist at that time.
-type States<'a, T> = (Option<&'a T>, Option<&'a T>);
-
-fn states<'a, T>(change: &'a Event, pick: impl Fn(&'a Object) -> Option<&'a T>) -> States<'a, T> {
-    let before = change.before.as_ref().and_then(&pick);
-    let after = change.after.as_ref().and_then(&pick);
-    (before, after)
-}
-
-/// Converts a change of an object. Objects that are deleted in two steps count as removed as soon
-/// as their deletion begins (`is_leaving`). `changes` returns `None` for updates that users do not
-/// see.
-fn object_event<T>(
-    kind: &'static str,
-    id: String,
-    (before, after): States<'_, T>,
-    is_leaving: impl Fn(&T) -> bool,
-    name: impl Fn(&T) -> String,
-    changes: impl Fn(&T, &T) -> Option<Attributes>,
-) -> Option<ClusterEvent> {
-    let before = before.filter(|object| !is_leaving(object));
-    let after = after.filter(|object| !is_leaving(object));
-    let (action, mut attributes, object) = match (before, after) {
-        (None, Some(after)) => ("create", Attributes::new(), after),
-        (Some(before), None) => ("remove", Attributes::new(), before),
-        (Some(before), Some(after)) => ("update", changes(before, after)?, after),
-        (None, None) => return None,
-    };
-    attributes.insert("name".to_owned(), name(object));
-    Some(ClusterEvent {
-        kind,
-        action,
-        id,
-        attributes,
-    })
-}
-
-fn node_name(node: &Node) -> String {
-    node.description
-        .as_ref()
-        .map(|description| description.hostname.clone())
-        .unwrap_or_default()
-}
-
-fn differ(attributes: &mut Attributes, what: &str, old: impl ToString, new: impl ToString) {
-    let old = old.to_string();
-    let new = new.to_string();
-    if old != new {
-        attributes.insert(format!("{what}.old"), old);
-        attributes.insert(format!("{what}.new"), new);
-    }
-}
-
-fn node_changes(before: &Node, after: &Node) -> Option<Attributes> {
-    let mut attributes = Attributes::new();
-    let old = &before.spec;
-    let new = &after.spec;
-    differ(
-        &mut attributes,
-        "availability",
-        old.availability.as_str(),
-        new.availability.as_str(),
-    );
-    differ(
-        &mut attributes,
-        "role",
-        old.role.as_str(),
-        new.role.as_str(),
-    );
-    differ(
-        &mut attributes,
-        "state",
-        before.status.state.as_str(),
-        after.status.state.as_str(),
-    );
-    differ(
-        &mut attributes,
-        "suspect",
-        before.status.is_suspect(),
-        after.status.is_suspect(),
-    );
-    let is_full = |node: &Node| {
-        node.description
-            .as_ref()
-            .is_some_and(|known| known.has_disk_pressure)
-    };
-    differ(
-        &mut attributes,
-        "diskpressure",
-        is_full(before),
-        is_full(after),
-    );
-    (!attributes.is_empty() || old != new).then_some(attributes)
-}
-
-fn network_changes(before: &Network, after: &Network) -> Option<Attributes> {
-    (before.spec != after.spec).then(Attributes::new)
-}
-
-fn service_changes(before: &Service, after: &Service) -> Option<Attributes> {
-    let mut attributes = Attributes::new();
-    let old = &before.spec;
-    let new = &after.spec;
-    differ(
-        &mut attributes,
-        "image",
-        &old.task.container.image,
-        &new.task.container.image,
-    );
-    if let (ServiceMode::Replicated { replicas: old }, ServiceMode::Replicated { replicas: new }) =
-        (old.mode, new.mode)
-    {
-        differ(&mut attributes, "replicas", old, new);
-    }
-    let state = |service: &Service| {
-        service
-            .update_status
-            .as_ref()
-            .map_or("", |status| status.state.as_str())
-    };
-    if after.update_status.is_some() {
-        differ(&mut attributes, "updatestate", state(before), state(after));
-    }
-    let run = |service: &Service| {
-        service
-            .job
-            .run()
-            .map_or((0, ""), |run| (run.iteration, run.state.as_str()))
-    };
-    differ(&mut attributes, "jobiteration", run(before).0, run(after).0);
-    differ(&mut attributes, "jobstate", run(before).1, run(after).1);
-    let is_changed = !attributes.is_empty() || old != new;
-    attributes.retain(|_, value| !value.is_empty());
-    is_changed.then_some(attributes)
+fn node_name(node: &Node) -> &str {
+    node.description.as_ref().map_or("", |own| &own.hostname)
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::object::{Secret, UpdateStatus};
-    use shoal_proto::spec::{Availability, ServiceSpec};
+    use shoal_manager_core::store::Event;
+    use shoal_proto::object::{Secret, Service, UpdateState, UpdateStatus};
+    use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec};
 
     use super::*;
+
+    fn cluster_event(change: &Event) -> Option<ClusterEvent> {
+        incidents(change).find_map(event_of)
+    }
 
     fn service(replicas: u64) -> Service {
         let spec = ServiceSpec {
@@ -357,9 +171,9 @@ mod tests {
             ..service(1)
         };
         let told = |before, after| {
-            let event = cluster_event(&change(Some(before), Some(after))).unwrap();
+            let change = change(Some(before), Some(after));
             let values = |one: ClusterEvent| Vec::from_iter(one.attributes.into_values()).join(" ");
-            Vec::from_iter(steps(event).map(values))
+            Vec::from_iter(incidents(&change).filter_map(event_of).map(values))
         };
         let updating = in_state(UpdateState::Updating);
         assert_eq!(told(service(1), updating.clone()), ["web updating"]);

@@ -13,7 +13,7 @@ use futures::stream::{self, Stream, StreamExt};
 use shoal_engine::events::{self, Delivery, EventStream};
 use shoal_engine::model::{Event, Filters};
 use shoal_manager::{ManagerHandle, Watched};
-use shoal_manager_core::change::Object;
+use shoal_manager_core::incident::{Incident, incidents};
 use shoal_manager_core::store::{Event as Change, Store};
 use shoal_proto::object::Task;
 use shoal_proto::time::Timestamp;
@@ -86,17 +86,11 @@ fn convert(changes: impl IntoIterator<Item = Change>, store: Store) -> impl Stre
     tokio_stream::iter(changes).filter_map(move |change| ready(task_event(&store, &change)))
 }
 
-/// Returns `None` unless the change creates a task, or gives it another state or error.
 fn task_event(store: &Store, change: &Change) -> Option<Event> {
-    let Some(Object::Task(task)) = &change.after else {
-        return None;
-    };
-    if let Some(Object::Task(before)) = &change.before
-        && before.status.state == task.status.state
-        && before.status.error == task.status.error
-    {
-        return None;
-    }
+    let task = incidents(change).find_map(|incident| match incident {
+        Incident::TaskChanged(task) => Some(task),
+        _ => None,
+    })?;
 
     Some(events::event(
         "swarm",
@@ -138,6 +132,7 @@ fn attributes(store: &Store, task: &Task) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_manager_core::change::Object;
     use shoal_proto::task_state::TaskState;
 
     use super::*;

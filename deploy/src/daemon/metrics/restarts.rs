@@ -6,30 +6,28 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_manager::{ManagerHandle, Watched};
-use shoal_manager_core::restarted_by;
+use shoal_manager_core::incident::{Incident, RestartReason, incidents};
 use shoal_node::Node;
-use shoal_proto::cause::Cause;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::TaskStatus;
-use shoal_proto::task_state::TaskState;
 
 /// Interval at which a worker checks whether it has become a manager.
 const ROLE_CHECK: Duration = Duration::from_secs(1);
 
-const EXITED: &str = "exited";
-const OUT_OF_MEMORY: &str = "out-of-memory";
-const REJECTED: &str = "rejected";
-const UNHEALTHY: &str = "unhealthy";
+const REASONS: [(RestartReason, &str); 4] = [
+    (RestartReason::Exited, "exited"),
+    (RestartReason::OutOfMemory, "out-of-memory"),
+    (RestartReason::Rejected, "rejected"),
+    (RestartReason::Unhealthy, "unhealthy"),
+];
 
 #[derive(Debug, Default)]
-pub(super) struct Restarts(Mutex<HashMap<(ServiceId, &'static str), u64>>);
+pub(super) struct Restarts(Mutex<HashMap<(ServiceId, RestartReason), u64>>);
 
 impl Restarts {
     /// Returns the count of every reason. Prometheus would miss the first restart of a series that began at 1.
     pub(super) fn of(&self, service: ServiceId) -> [(&'static str, u64); 4] {
         let counts = self.0.lock();
-        [EXITED, OUT_OF_MEMORY, REJECTED, UNHEALTHY]
-            .map(|reason| (reason, counts.get(&(service, reason)).copied().unwrap_or(0)))
+        REASONS.map(|(reason, name)| (name, counts.get(&(service, reason)).copied().unwrap_or(0)))
     }
 
     /// Counts whenever the node is a manager. Never returns.
@@ -56,23 +54,14 @@ impl Restarts {
 
             let mut counts = self.0.lock();
             let known = counts.len();
-            for task in events.iter().filter_map(restarted_by) {
-                *counts
-                    .entry((task.service_id, reason(&task.status)))
-                    .or_default() += 1;
+            for incident in events.iter().flat_map(incidents) {
+                if let Incident::TaskRestarted(task, reason) = incident {
+                    *counts.entry((task.service_id, reason)).or_default() += 1;
+                }
             }
             if counts.len() > known {
                 counts.retain(|(service, _), _| store.service(*service).is_some());
             }
         }
-    }
-}
-
-fn reason(status: &TaskStatus) -> &'static str {
-    match status.cause() {
-        Some(Cause::OutOfMemory) => OUT_OF_MEMORY,
-        Some(Cause::Unhealthy) => UNHEALTHY,
-        _ if status.state == TaskState::Rejected => REJECTED,
-        _ => EXITED,
     }
 }

@@ -9,6 +9,7 @@ use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::spec::{Availability, Mount, MountKind, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
+use crate::incident::{Incident, incidents};
 use crate::store::newer::{LEVEL, raise};
 use crate::testing::{World, image, replicated, with_task};
 
@@ -112,7 +113,8 @@ fn a_slot_waits_two_minutes_for_a_lost_node_and_then_has_a_new_home() {
     assert_eq!(
         events
             .iter()
-            .filter_map(|event| event.task_that_left_data())
+            .flat_map(|event| incidents(event))
+            .filter(|incident| matches!(incident, Incident::DataLeft(_)))
             .count(),
         1
     );

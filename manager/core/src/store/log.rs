@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use imbl::Vector;
-use shoal_proto::object::Task;
 use shoal_proto::time::Timestamp;
 
 use crate::change::{Object, ObjectKey};
@@ -27,15 +26,6 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns the task if this change has placed it on another node than its volumes.
-    pub fn task_that_left_data(&self) -> Option<&Task> {
-        match (&self.before, &self.after) {
-            (Some(Object::Task(before)), _) if before.data_left_on.is_some() => None,
-            (_, Some(Object::Task(task))) if task.data_left_on.is_some() => Some(task),
-            _ => None,
-        }
-    }
-
     /// Returns the last state of the changed object. The result is never `None` in practice.
     pub fn object(&self) -> Option<&Object> {
         self.after.as_ref().or(self.before.as_ref())
