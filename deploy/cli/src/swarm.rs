@@ -2,7 +2,7 @@
 
 mod backup;
 mod ca;
-mod policy;
+mod settings;
 mod token;
 
 use std::io::BufRead as _;
@@ -11,17 +11,14 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{ClusterSpec, Document, InitBody, JoinBody, Swarm, UnlockBody};
-use shoal_proto::extension::host::SERVICE_PRIVILEGES;
-use shoal_proto::extension::{
-    DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, HEARTBEAT_RATE,
-    HOLD_LEVEL, NODE_DOWN_AFTER, NODE_REMOVE_AFTER,
-};
+use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 
 use super::client::Request;
 use super::context::Context;
 use super::exit::fail;
 use super::output;
 use super::parse::duration;
+use super::settings::SettingFlags;
 
 /// Manage the cluster
 #[derive(Debug, Args)]
@@ -69,45 +66,15 @@ struct SpecFlags {
     /// Dispatcher heartbeat period (default 1s)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     dispatcher_heartbeat: Option<i64>,
-    /// Heartbeats a second of all nodes together, above which their period grows (default 250)
-    #[arg(long, value_name = "N")]
-    heartbeat_rate: Option<String>,
-    /// Time after which a drain stops the tasks that have not moved (default 10m)
-    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
-    drain_deadline: Option<i64>,
-    /// Encrypt the traffic of all overlay networks, including the routing mesh
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
-    encrypt_networks: Option<bool>,
-    /// UDP port for the traffic of encrypted networks (default 7946)
-    #[arg(long, value_name = "PORT")]
-    encryption_port: Option<u16>,
     /// Specifications of one or more certificate signing endpoints (e.g.,
     /// protocol=cfssl,url=https://…)
     #[arg(long, value_name = "SPEC")]
     external_ca: Vec<String>,
-    /// Keep the cluster's level after an upgrade, so that nodes can return to their former release
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    hold_level: Option<bool>,
     #[command(flatten)]
-    policy: policy::PolicyFlags,
+    settings: SettingFlags<shoal_proto::spec::ClusterSpec>,
     /// Number of additional Raft snapshots to retain
     #[arg(long, value_name = "N")]
     max_snapshots: Option<u64>,
-    /// Time after which the tasks of a silent node are replaced (default 12s)
-    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
-    node_down_after: Option<i64>,
-    /// Time after which a worker that is down is removed (default never)
-    #[arg(long, value_name = "DURATION|never")]
-    node_remove_after: Option<String>,
-    /// Access to their nodes that services may have ("none", "devices", "all") (default "none")
-    #[arg(long, value_name = "ACCESS", value_parser = ["none", "devices", "all"])]
-    service_privileges: Option<String>,
     /// Number of log entries between Raft snapshots (default 10000)
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -137,29 +104,8 @@ impl SpecFlags {
             spec.orchestration.task_history_retention_limit = Some(limit);
         }
 
-        let switch = |is_on: bool| is_on.to_string();
-        let port = self.encryption_port.map(|port| port.to_string());
-        for (label, value) in [
-            (DRAIN_DEADLINE, self.drain_deadline.map(duration::show)),
-            (ENCRYPT_NETWORKS, self.encrypt_networks.map(switch)),
-            (ENCRYPTION_PORT, port),
-            (HEARTBEAT_RATE, self.heartbeat_rate.clone()),
-            (HOLD_LEVEL, self.hold_level.map(switch)),
-            (NODE_DOWN_AFTER, self.node_down_after.map(duration::show)),
-            (NODE_REMOVE_AFTER, self.node_remove_after.clone()),
-            (SERVICE_PRIVILEGES, self.service_privileges.clone()),
-        ] {
-            set_label(spec, label, value);
-        }
-        self.policy.apply(spec)?;
+        settings::apply(&self.settings.given, &mut spec.labels)?;
         ca::set_external(&mut spec.ca_config, &self.external_ca)
-    }
-}
-
-/// Sets a label if `value` is present.
-fn set_label(spec: &mut ClusterSpec, name: &str, value: Option<String>) {
-    if let Some(value) = value {
-        spec.labels.insert(name.to_owned(), value);
     }
 }
 
@@ -383,7 +329,8 @@ impl UpdateArgs {
         if self.rotate_encryption_keys {
             // Each update raises the version, so no generation is used twice.
             let generation = swarm.info.meta.version.index.to_string();
-            set_label(&mut spec, ENCRYPTION_KEY_GENERATION, Some(generation));
+            spec.labels
+                .insert(ENCRYPTION_KEY_GENERATION.to_owned(), generation);
         }
         update(context, &swarm, spec)?.done().await?;
         output::line("Swarm updated.")?;

@@ -1,4 +1,4 @@
-//! The flags for a service's settings. This file adds to the rows the reading of files and the merging of lists.
+//! Applies the flags for a service's settings. Reads seccomp profiles, and merges the scopes of ports.
 
 use clap::Args;
 use shoal_api_types::Labels;
