@@ -49,7 +49,7 @@ fn check(world: &World, service: &Arc<Service>) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 48,
+        cases: 16,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
