@@ -19,6 +19,7 @@ pub(crate) mod log;
 mod machine;
 mod metrics;
 mod open_requests;
+mod operations;
 mod options;
 mod predecessors;
 mod probes;
@@ -44,12 +45,13 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
 use nix::unistd::{Gid, Uid, setgid};
-use shoal_api::{AdvisoryStore, Dump, Listener};
+use shoal_api::{Dump, Listener};
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::transport::Transport;
 use shoal_node::{Node, NodeOptions};
+use shoal_operations::advisories::AdvisoryStore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -130,26 +132,26 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let advisories = AdvisoryStore::new(&settings.engine.data_root, settings.advisories.clone());
     let node = open_node(&settings, &engine, servers, &advisories, access, &shutdown).await;
     node_cell.get_or_init(|| node.clone());
-    let exposure = Arc::default();
-    metrics::start(metrics, &engine, &node, &exposure, &shutdown);
+    let operations = operations::start(&engine, &node, advisories, &shutdown);
+    let audit_log = Arc::clone(&operations.audit_log);
+    metrics::start(metrics, &engine, &node, &operations.exposure, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
-        advisories,
+        operations,
         listeners,
         manager_streams,
         user_endpoint,
         shutdown: shutdown.clone(),
         version: version_info(),
         facts,
-        exposure,
         dump: describe,
         examine_host: doctor::examiner(given, &reloader, &engine, &node),
         entropy: Entropy::from_system(),
     });
     tracing::info!(version = VERSION, pid = std::process::id(), "ready");
     tokio::spawn(systemd::report_ready(engine.clone()));
-    api.await;
+    audit_log.write_during(api).await;
     stop(&node, &engine, &reloader.settings()).await;
     drop(registry.await);
     signals.abort();

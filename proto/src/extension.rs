@@ -4,7 +4,7 @@
 //! 1. Add its field to `spec/service.rs` or `spec/cluster.rs`. The codec must omit the default.
 //! 2. Add its row to `extension/service.rs` or `extension/cluster.rs`. The row names a `Feature` of
 //!    the unreleased level; a new feature goes into `level.rs`.
-//! 3. For a service, decide who may change the field, in `deploy/api/src/access/change.rs`.
+//! 3. For a service, decide who may change the field, in `deploy/operations/src/rights/change.rs`.
 //! 4. Set the field in the sample of `manager/core/src/store/newer/bytes.rs`.
 //! 5. Run the tests of `shoal-manager-core` and `shoal-cli` with `SHOAL_BLESS=1`. They write the
 //!    bytes of the level and `deploy/docs/reference/settings.md`.

@@ -121,9 +121,23 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-api-types", "shoal-sbom"],
     ),
     (
-        "shoal-api",
+        "shoal-operations",
         &[
             "shoal-advisory",
+            "shoal-api-types",
+            "shoal-proto",
+            "shoal-signature",
+            "shoal-kit",
+            "shoal-manager",
+            "shoal-manager-core",
+            "shoal-node",
+            "shoal-engine",
+        ],
+    ),
+    (
+        "shoal-api",
+        &[
+            "shoal-operations",
             "shoal-api-types",
             "shoal-proto",
             "shoal-signature",
@@ -183,6 +197,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-engine",
             "shoal-engine-sys",
             "shoal-registry-server",
+            "shoal-operations",
             "shoal-api",
             "shoal-cli",
             "shoal-lab",
@@ -307,6 +322,16 @@ fn names(code: &str, name: &str) -> bool {
         let after = &code[start + name.len()..];
         !before.is_some_and(is_word) && (after.starts_with("::") || after.starts_with([';', ' ']))
     })
+}
+
+/// The manager's crate lies below admission, so `ManagerHandle::control` cannot demand the type `Admitted`.
+#[test]
+fn only_admission_sends_requests_to_the_leader() {
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
+    let calls = |path| code_below(&deploy.join(path)).matches(".control(").count();
+
+    assert_eq!(calls("operations/src/admission.rs"), 1);
+    assert_eq!(["operations/src", "api/src", "src"].map(calls), [1, 0, 0]);
 }
 
 #[test]

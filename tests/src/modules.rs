@@ -1,4 +1,4 @@
-//! The top-level modules of the manager's core and of the builder do not import each other in a circle.
+//! The top-level modules of some crates do not import each other in a circle.
 //!
 //! The test reads the sources, because neither the compiler nor clippy reports such cycles.
 
@@ -25,6 +25,21 @@ fn modules_of_the_builder_form_no_cycle() {
     );
 }
 
+#[test]
+fn modules_of_the_operations_form_no_cycle() {
+    assert_no_cycle("deploy/operations/src", "policy", &[]);
+}
+
+/// Every handler imports the context, so an import of a handler would close a circle.
+#[test]
+fn the_context_of_the_api_leads_to_no_cycle() {
+    let graph = read_graph(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/api/src"));
+    assert!(graph["routes"].contains("context"));
+
+    let cycle = visit(&graph, "context", &mut Vec::new(), &mut BTreeSet::new());
+    assert_eq!(cycle, None);
+}
+
 /// Checks the crate in `src`. The module `hub` has many imports, which shows that the sources were
 /// understood. Imports of the `exempt` names from the crate's root do not count.
 fn assert_no_cycle(src: &str, hub: &str, exempt: &[&str]) {
@@ -32,7 +47,7 @@ fn assert_no_cycle(src: &str, hub: &str, exempt: &[&str]) {
     let mut graph = read_graph(&workspace.join(src));
     graph.retain(|name, _| !exempt.contains(&name.as_str()));
     assert!(
-        graph.get(hub).is_some_and(|used| used.len() > 5),
+        graph.get(hub).is_some_and(|used| used.len() > 3),
         "no imports found in the sources: {graph:#?}"
     );
 

@@ -1,27 +1,30 @@
-//! Data that all handlers share.
+//! Data that all handlers share. This module imports no handler.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use shoal_doctor::host::Host;
 use shoal_engine::Engine;
 use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
+use shoal_operations::admission::Admission;
+use shoal_operations::advisories::Advisories;
+use shoal_operations::audit::AuditLog;
+use shoal_operations::exposure::Monitor;
+use shoal_operations::policy::Checker;
+use shoal_operations::usage::services::Recorder;
 use tokio::sync::Notify;
 
-use crate::advisories::Advisories;
-use crate::audit::AuditLog;
-use crate::doctor::ExamineHost;
-use crate::exposure::Monitor;
+use crate::log_origins::NamedTasks;
 use crate::outputs::Outputs;
-use crate::swarm::logs::NamedTasks;
-use crate::swarm::users::UserEndpoint;
-use crate::tags::Answers;
-use crate::usage::History;
+use crate::user_endpoint::UserEndpoint;
 
 /// A function that describes the daemon's internal state: what its threads and containers are
 /// doing.
 pub type Dump = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// A function that gathers the facts about the daemon's host. It blocks.
+pub type ExamineHost = Arc<dyn Fn() -> Host + Send + Sync>;
 
 /// Version of the product, for the routes `version` and `info` and the `Server` header.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -55,24 +58,30 @@ pub struct DaemonFacts {
     pub warnings: Vec<String>,
 }
 
+/// The parts of `shoal-operations` that handlers ask. The daemon runs their loops.
+pub struct Operations {
+    pub admission: Arc<Admission>,
+    pub advisories: Arc<Advisories>,
+    pub audit_log: Arc<AuditLog>,
+    pub exposure: Arc<Monitor>,
+    pub policy: Checker,
+    pub usage: Arc<Recorder>,
+    /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
+    /// may then have changed.
+    pub membership_changed: Arc<Notify>,
+}
+
 /// Data that all handlers share. One value serves all requests of the API.
 pub(crate) struct Context {
     pub engine: Engine,
     pub node: Arc<dyn NodeControl>,
-    pub advisories: Advisories,
+    pub operations: Operations,
     pub user_endpoint: Option<UserEndpoint>,
     pub version: VersionInfo,
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,
     pub examine_host: ExamineHost,
     pub entropy: Entropy,
-    pub audit_log: Arc<AuditLog>,
-    pub exposure: Monitor,
-    pub outputs: Outputs,
-    pub tag_answers: Answers,
+    pub outputs: Arc<Outputs>,
     pub named_tasks: NamedTasks,
-    pub usage: Mutex<History>,
-    /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
-    /// may then have changed.
-    pub membership_changed: Notify,
 }

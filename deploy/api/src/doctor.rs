@@ -11,8 +11,8 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use shoal_doctor::Report;
 use shoal_doctor::cluster::{Answer, FailedDial, Offset, Outcome, plan_dials};
-use shoal_doctor::host::Host;
 use shoal_manager::ManagerHandle;
+use shoal_operations::remote;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use tokio::net::TcpStream;
@@ -20,12 +20,9 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::query;
 use crate::request::Request;
 use crate::response::{Response, json};
-use crate::{query, remote};
-
-/// A function that gathers the facts about the daemon's host. It blocks.
-pub type ExamineHost = Arc<dyn Fn() -> Host + Send + Sync>;
 
 /// An election takes less time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -106,7 +103,7 @@ async fn ask(
             let offset = Offset::of(&answer, sent, manager.now());
             Outcome::Answered(answer, offset)
         }
-        Err(error) => Outcome::Silent(error.message().to_owned()),
+        Err(error) => Outcome::Silent(error.message),
     }
 }
 
@@ -114,7 +111,7 @@ fn parameter(target: &SocketAddr) -> String {
     format!("dial={}", query::encode(target.to_string().as_bytes()))
 }
 
-async fn examine(context: &Context, targets: Vec<SocketAddr>) -> Result<Answer, ApiError> {
+async fn examine(context: &Context, targets: Vec<SocketAddr>) -> Result<Answer, Failure> {
     let options = context.engine.options();
     let began = options.clock.now();
 

@@ -27,14 +27,6 @@ impl ApiError {
         }
     }
 
-    /// Returns the error for a request that the caller's role does not allow.
-    pub fn forbidden(message: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::FORBIDDEN,
-            message: message.into(),
-        }
-    }
-
     /// Returns the error for an object or a route that does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self {

@@ -53,13 +53,13 @@ struct Origin {
 }
 
 /// The tasks whose logs one client reads.
-pub(super) struct Origins {
+pub(crate) struct Origins {
     known: BTreeMap<TaskId, Origin>,
     named: NamedTasks,
 }
 
 impl Origins {
-    pub(super) fn new(named: NamedTasks) -> Self {
+    pub(crate) fn new(named: NamedTasks) -> Self {
         Self {
             known: BTreeMap::new(),
             named,
@@ -67,7 +67,7 @@ impl Origins {
     }
 
     /// Remembers the tasks that are read now, and forgets those that were deleted long ago.
-    pub(super) fn refresh(&mut self, store: &Store, read: impl Iterator<Item = TaskId>) {
+    pub(crate) fn refresh(&mut self, store: &Store, read: impl Iterator<Item = TaskId>) {
         for task in read.filter_map(|id| store.task(id)) {
             self.known.entry(task.id).or_insert_with(|| Origin {
                 task: Arc::clone(task),
@@ -82,7 +82,7 @@ impl Origins {
     }
 
     /// Returns the task of a line that is about to be sent.
-    pub(super) fn name(&mut self, id: TaskId) -> Option<&Task> {
+    pub(crate) fn name(&mut self, id: TaskId) -> Option<&Task> {
         let origin = self.known.get_mut(&id)?;
         if !std::mem::replace(&mut origin.is_named, true) {
             let task = Arc::clone(&origin.task);
@@ -94,8 +94,8 @@ impl Origins {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::test_store::{self, NODE};
     use super::*;
+    use crate::swarm::test_store::{self, NODE};
 
     #[tokio::test(start_paused = true)]
     async fn a_deleted_task_is_known_for_a_while_after_its_first_line() {

@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
+use shoal_engine::Engine;
 use shoal_engine::events::{Delivery, EventStream};
 use shoal_engine::model::Filters;
 use shoal_proto::time::Timestamp;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
-
-use crate::context::Context;
 
 /// Longest wait for clients that read slowly.
 const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,11 +106,11 @@ pub(crate) fn is_compose(filters: &Filters) -> bool {
 
 /// Delays the start of a container to which `compose up` is attached until it has subscribed to events. It does both
 /// at once, and would wait for ever for an exit that it has missed.
-pub(crate) async fn await_subscription(context: &Context, container: &str) {
-    if context.outputs.open(container).is_empty() {
+pub(crate) async fn await_subscription(engine: &Engine, outputs: &Outputs, container: &str) {
+    if outputs.open(container).is_empty() {
         return;
     }
-    let Ok(found) = context.engine.containers().inspect(container, false).await else {
+    let Ok(found) = engine.containers().inspect(container, false).await else {
         return;
     };
     let labels = found.config.labels;
@@ -120,22 +119,29 @@ pub(crate) async fn await_subscription(context: &Context, container: &str) {
         .get("com.docker.compose.oneoff")
         .is_some_and(|is_run| is_run == "False")
     {
-        let subscribed = context.engine.events().until_observer(&labels);
+        let subscribed = engine.events().until_observer(&labels);
         let _too_slow = tokio::time::timeout(SUBSCRIPTION, subscribed).await;
     }
 }
 
 /// Delays the exits among the events of Compose, which has subscribed with `filters`.
-pub(crate) fn paced(context: Arc<Context>, filters: Filters, events: EventStream) -> EventStream {
-    let observer = context.engine.events().observe(filters);
+pub(crate) fn paced(
+    engine: Engine,
+    outputs: Arc<Outputs>,
+    filters: Filters,
+    events: EventStream,
+) -> EventStream {
+    let observer = engine.events().observe(filters);
     let pace = move |delivery| {
-        let (context, observer) = (Arc::clone(&context), Arc::clone(&observer));
+        let engine = engine.clone();
+        let outputs = Arc::clone(&outputs);
+        let observer = Arc::clone(&observer);
         async move {
             match &delivery {
                 Delivery::Event(exit) if exit.action == "die" => {
-                    let now = context.engine.options().clock.now();
+                    let now = engine.options().clock.now();
                     let age = now.since(Timestamp(exit.time_nano));
-                    context.outputs.until_read(&exit.actor.id, age).await;
+                    outputs.until_read(&exit.actor.id, age).await;
                     let exit = exit.clone();
                     tokio::spawn(async move {
                         sleep(INSPECTION).await;

@@ -1,11 +1,10 @@
 //! Requests from a manager to the engine of any node.
 //!
 //! ## Design notes
-//! `ManagerHandle::connect_node` opens a byte stream, and this module speaks HTTP on it. The node answers with
-//! the API's own server and handlers, so tasks behave as local containers do. The manager checks the caller's
+//! `ManagerHandle::connect_node` opens a byte stream, and `shoal_operations::remote` speaks HTTP on it. The node answers
+//! with the API's own server and handlers, so tasks behave as local containers do. The manager checks the caller's
 //! rights. The node serves only the table in [`routes`], which reaches no container outside of tasks.
 
-mod client;
 mod evidence;
 pub(crate) mod forward;
 mod routes;
@@ -13,6 +12,5 @@ mod splice;
 pub(crate) mod target;
 mod task;
 
-pub(crate) use client::{FAN_OUT, exchange, fetch, from_each, post_to_each};
 pub(crate) use routes::serve;
 pub(crate) use task::container_of;

@@ -2,23 +2,19 @@
 
 use shoal_proto::object::{Config, Secret};
 
-use crate::advisories;
 use crate::audit;
 use crate::context::Context;
 use crate::doctor;
-use crate::exposure;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
-use crate::signatures;
-use crate::software;
 use crate::swarm::{
-    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
+    cluster, jobs, join_tokens, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
     users, why,
 };
-use crate::usage;
 
 type Route = crate::router::Route<Context>;
 
+pub(crate) mod advisories;
 pub(crate) mod build;
 mod build_cache;
 mod checkpoints;
@@ -27,13 +23,17 @@ pub(crate) mod containers;
 mod debug;
 mod distribution;
 pub(crate) mod exec;
+pub(crate) mod exposure;
 pub(crate) mod files;
 mod images;
 mod networks;
 mod refused;
+pub(crate) mod signatures;
+pub(crate) mod software;
 pub(crate) mod streams;
 mod swarm;
 mod system;
+pub(crate) mod usage;
 mod volumes;
 
 /// Returns all routes of the Docker Engine API, including those that only explain why they are not
@@ -69,12 +69,12 @@ fn stack_routes() -> Vec<Route> {
 
 fn advisory_routes() -> Vec<Route> {
     vec![
-        route!(GET "/shoal/v1/advisories", Read => advisories::routes::list),
-        route!(DELETE "/shoal/v1/advisories", Admin => advisories::routes::remove),
-        route!(GET "/shoal/v1/advisories/ecosystems", AdminRead => advisories::routes::ecosystems),
-        route!(POST "/shoal/v1/advisories/import", Admin => advisories::routes::import),
-        route!(POST "/shoal/v1/advisories/update", Admin => advisories::routes::update),
-        route!(GET "/shoal/v1/images/{name...}/scan", AdminRead => advisories::routes::scan_image),
+        route!(GET "/shoal/v1/advisories", Read => advisories::list),
+        route!(DELETE "/shoal/v1/advisories", Admin => advisories::remove),
+        route!(GET "/shoal/v1/advisories/ecosystems", AdminRead => advisories::ecosystems),
+        route!(POST "/shoal/v1/advisories/import", Admin => advisories::import),
+        route!(POST "/shoal/v1/advisories/update", Admin => advisories::update),
+        route!(GET "/shoal/v1/images/{name...}/scan", AdminRead => advisories::scan_image),
     ]
 }
 
@@ -92,10 +92,10 @@ fn task_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/tasks/{id}/connect", EnterTask => forward::connect),
         route!(GET "/shoal/v1/scan", Read => exposure::scan),
         route!(GET "/shoal/v1/exposure", Read => exposure::show),
-        route!(GET "/shoal/v1/usage/tasks", Read => usage::tasks::collect),
-        route!(GET "/shoal/v1/usage/nodes", Read => usage::nodes::list),
-        route!(GET "/shoal/v1/nodes/{id}/usage", Read => usage::nodes::inspect),
-        route!(GET "/shoal/v1/services/{id}/usage", Read => usage::services::collect),
+        route!(GET "/shoal/v1/usage/tasks", Read => usage::of_tasks),
+        route!(GET "/shoal/v1/usage/nodes", Read => usage::of_nodes),
+        route!(GET "/shoal/v1/nodes/{id}/usage", Read => usage::of_node),
+        route!(GET "/shoal/v1/services/{id}/usage", Read => usage::of_service),
     ]
 }
 
@@ -180,8 +180,8 @@ fn image_routes() -> Vec<Route> {
         route!(DELETE "/images/{name...}", Admin => images::remove),
         route!(GET "/distribution/{name...}/json", ResolveImage => distribution::inspect),
         route!(POST "/distribution/{name...}/platforms", Admin => images::push_list),
-        route!(GET "/shoal/v1/signatures", ResolveImage => signatures::routes::search),
-        route!(POST "/shoal/v1/signatures", Admin => signatures::routes::add),
+        route!(GET "/shoal/v1/signatures", ResolveImage => signatures::search),
+        route!(POST "/shoal/v1/signatures", Admin => signatures::add),
     ]
 }
 
@@ -228,10 +228,10 @@ fn cluster_routes() -> Vec<Route> {
         route!(POST "/swarm/backup", Admin => swarm::back_up),
         route!(GET "/shoal/v1/images", Read => swarm::needed_images),
         route!(POST "/swarm/restore", Admin => swarm::restore),
-        route!(GET "/shoal/v1/root-rotation", Read => admission::rotation),
-        route!(GET "/shoal/v1/join-tokens", AdminRead => admission::list_tokens),
-        route!(POST "/shoal/v1/join-tokens", Admin => admission::create_token),
-        route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => admission::remove_token),
+        route!(GET "/shoal/v1/root-rotation", Read => join_tokens::rotation),
+        route!(GET "/shoal/v1/join-tokens", AdminRead => join_tokens::list_tokens),
+        route!(POST "/shoal/v1/join-tokens", Admin => join_tokens::create_token),
+        route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => join_tokens::remove_token),
         route!(GET "/shoal/v1/doctor", AdminRead => doctor::report),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),

@@ -1,14 +1,13 @@
 //! Routes of the cluster and its objects, and their conversions.
 
 pub(crate) mod access;
-pub(crate) mod admission;
 pub(crate) mod cluster;
 pub(crate) mod convert;
-pub(crate) mod events;
 pub(crate) mod find;
 mod gate;
 pub(crate) mod info;
 pub(crate) mod jobs;
+pub(crate) mod join_tokens;
 pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;

@@ -5,34 +5,35 @@
 
 mod download;
 mod recent;
-pub(crate) mod routes;
-pub(crate) mod spread;
+mod spread;
 mod store;
 
 use std::sync::Arc;
 
-use shoal_advisory::{Software, without_advisories};
-use shoal_api_types::{AdvisorySet, ScanReport};
+use bytes::Bytes;
+use futures::Stream;
+use shoal_advisory::{Digest, Removal, Snapshot, Software, without_advisories};
+use shoal_api_types::{AdvisoryChange, AdvisorySet, ScanReport};
+use shoal_engine::Engine;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-
-use crate::context::Context;
 
 pub use shoal_advisory::Ecosystem;
 pub use store::{AdvisoryOptions, AdvisoryStore};
 
-pub(crate) struct Advisories {
+pub struct Advisories {
     store: Arc<AdvisoryStore>,
+    engine: Engine,
     node: Arc<dyn NodeControl>,
     deliveries: spread::Deliveries,
 }
 
 impl Advisories {
-    pub(crate) fn new(store: Arc<AdvisoryStore>, node: Arc<dyn NodeControl>) -> Self {
+    pub fn new(store: Arc<AdvisoryStore>, engine: Engine, node: Arc<dyn NodeControl>) -> Self {
         Self {
             store,
+            engine,
             node,
             deliveries: spread::Deliveries::default(),
         }
@@ -42,7 +43,7 @@ impl Advisories {
     ///
     /// A worker uses its own advisories only if its manager has none or does not answer. They may date from its time
     /// as a manager, and nobody updates them.
-    pub(crate) async fn report(&self, software: Arc<Software>) -> Result<ScanReport, Failure> {
+    pub async fn report(&self, software: Arc<Software>) -> Result<ScanReport, Failure> {
         let Some(agent) = self.node.agent().filter(|_| self.node.manager().is_none()) else {
             return self.store.report(software).await;
         };
@@ -56,7 +57,7 @@ impl Advisories {
         }
     }
 
-    pub(crate) async fn sets(&self) -> Result<Vec<AdvisorySet>, Failure> {
+    pub async fn sets(&self) -> Result<Vec<AdvisorySet>, Failure> {
         let freshness = self.store.freshness();
         let sets = self
             .store
@@ -67,7 +68,7 @@ impl Advisories {
 
     /// Fails if the advisories lack one of the ids, because a search for it would look clean. Without any advisories,
     /// each report has a gap instead.
-    pub(crate) async fn check_ids(&self, ids: Vec<String>) -> Result<(), Failure> {
+    pub async fn check_ids(&self, ids: Vec<String>) -> Result<(), Failure> {
         let unknown = self.store.read(move |data| data.unknown(ids)).await?;
         match unknown.iter().flatten().next() {
             None => Ok(()),
@@ -81,20 +82,66 @@ impl Advisories {
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.store.changes()
     }
-}
 
-/// Downloads advisories on schedule, and passes them to the other managers.
-pub(crate) async fn maintain(context: Arc<Context>, shutdown: CancellationToken) {
-    let work = async {
-        if let Err(failure) = context.advisories.store.read(|_| Ok(())).await {
+    /// Returns the ecosystems that the daemon is set to download.
+    pub fn ecosystems(&self) -> &[Ecosystem] {
+        &self.store.options.ecosystems
+    }
+
+    /// Imports a zip, tar or JSON file.
+    pub async fn import(
+        self: &Arc<Self>,
+        file: impl Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<AdvisoryChange, Failure> {
+        Ok(self.pass_on(self.store.import(file).await?).await)
+    }
+
+    pub async fn update(self: &Arc<Self>, ecosystem: Ecosystem) -> Result<AdvisoryChange, Failure> {
+        Ok(self.pass_on(download::update(self, ecosystem).await?).await)
+    }
+
+    pub async fn remove(self: &Arc<Self>, name: String) -> Result<AdvisoryChange, Failure> {
+        let missing = format!(
+            "no advisories match {name:?}: expected an ecosystem without a release, or an ID"
+        );
+        let removal = match self.node.manager() {
+            Some(_) => Removal::Shared,
+            None => Removal::Local,
+        };
+
+        let removing = self.store.write(move |data| data.remove(&name, removal));
+        let change = removing.await?;
+        if change.changed == 0 {
+            return Err(Failure::not_found(missing));
+        }
+        Ok(self.pass_on(change).await)
+    }
+
+    async fn pass_on(self: &Arc<Self>, mut change: AdvisoryChange) -> AdvisoryChange {
+        change.warnings = spread::after_change(Arc::clone(self)).await;
+        change
+    }
+
+    pub async fn digest(&self) -> Result<Digest, Failure> {
+        Ok(self.store.read(Snapshot::digest).await?.unwrap_or_default())
+    }
+
+    /// Merges the records that another manager sends.
+    pub async fn receive(
+        &self,
+        records: impl Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<AdvisoryChange, Failure> {
+        let file = self.store.spool(records).await?;
+        self.store.write(|database| database.merge(file)).await
+    }
+
+    /// Downloads advisories on schedule, and passes them to the other managers.
+    pub async fn run(self: Arc<Self>) {
+        if let Err(failure) = self.store.read(|_| Ok(())).await {
             tracing::warn!(%failure, "cannot open the advisories");
         }
-        tokio::join!(
-            download::on_schedule(&context),
-            spread::follow(&context.advisories)
-        );
-    };
-    shutdown.run_until_cancelled(work).await;
+        tokio::join!(download::on_schedule(&self), spread::follow(&self));
+    }
 }
 
 fn no_manager(failure: Failure) -> Failure {

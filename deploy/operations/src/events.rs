@@ -4,41 +4,36 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_engine::Engine;
 use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
 use shoal_manager_core::incident::{Fact, Incident, incidents};
+use shoal_node::control::NodeControl;
 use shoal_proto::object::{Node, Task};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Notify;
 
-use crate::context::Context;
+use crate::tasks::volume_names;
 
 /// Pause between two checks whether this node has a manager. A notification through
 /// `membership_changed` ends the pause early.
-pub(super) const LOOK_FOR_MANAGER: Duration = Duration::from_millis(500);
+pub const LOOK_FOR_MANAGER: Duration = Duration::from_millis(500);
 
-/// Publishes events while this node has a manager. Returns when `shutdown` is cancelled.
-pub(crate) async fn follow(context: Arc<Context>, shutdown: CancellationToken) {
-    let following = async {
-        loop {
-            if let Some(manager) = context.node.manager() {
-                tokio::select! {
-                    biased;
-                    () = follow_manager(&context, &manager) => {}
-                    () = manager.stopped() => {}
-                }
+/// Publishes events while this node has a manager. Never returns.
+pub async fn run(engine: Engine, node: Arc<dyn NodeControl>, membership_changed: Arc<Notify>) {
+    loop {
+        if let Some(manager) = node.manager() {
+            tokio::select! {
+                biased;
+                () = follow_manager(&engine, &manager) => {}
+                () = manager.stopped() => {}
             }
-            let _ =
-                tokio::time::timeout(LOOK_FOR_MANAGER, context.membership_changed.notified()).await;
         }
-    };
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = following => {}
+        let _ = tokio::time::timeout(LOOK_FOR_MANAGER, membership_changed.notified()).await;
     }
 }
 
 /// Publishes the changes that this manager sees from now on.
-async fn follow_manager(context: &Context, manager: &ManagerHandle) {
+async fn follow_manager(engine: &Engine, manager: &ManagerHandle) {
     let mut watch = manager.watch(manager.local().version());
     while let Some((watched, _)) = watch.next().await {
         // `Resync` means that this watcher was too slow and has missed changes. Their events are lost, as
@@ -47,7 +42,7 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) {
             continue;
         };
         for event in changes.iter().flat_map(incidents).filter_map(event_of) {
-            let events = context.engine.events();
+            let events = engine.events();
             events.publish_scoped(
                 "swarm",
                 event.kind,
@@ -120,7 +115,7 @@ fn data_left(task: &Task) -> Option<ClusterEvent> {
     let mut attributes = name_only(&task.service_name);
     attributes.insert("task".to_owned(), task.name());
     attributes.insert("node".to_owned(), task.data_left_on.as_deref()?.to_owned());
-    attributes.insert("volumes".to_owned(), super::convert::volume_names(task));
+    attributes.insert("volumes".to_owned(), volume_names(task));
     Some(ClusterEvent {
         kind: "service",
         action: "data-left",

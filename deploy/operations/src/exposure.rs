@@ -18,53 +18,33 @@ use std::sync::Arc;
 
 use shoal_api_types::{ClusterScan, Gap, GapKind, ScanReport, ScannedImage};
 use shoal_engine::sbom::Software;
-use shoal_manager_core::store::Store;
+use shoal_manager::ManagerHandle;
+use shoal_proto::error::Failure;
+use shoal_proto::id::ServiceId;
 
-pub(crate) use monitor::{Monitor, follow};
+pub use monitor::Monitor;
 use running::Running;
-use selection::Selection;
+pub use selection::Selection;
+pub use shoal_api_types::Exposure;
 
-use crate::context::Context;
-use crate::error::ApiError;
-use crate::request::Request;
-use crate::response::{Response, json};
-use crate::swarm::access::Cluster;
-use crate::swarm::find;
+use crate::advisories::Advisories;
 
-/// Tells a manager the id of each running task's image.
-pub(crate) async fn task_images(context: Arc<Context>, _: Request) -> Result<Response, ApiError> {
-    let tasks = context.engine.running_tasks().into_iter();
-    json(&Vec::from_iter(tasks.map(|task| (task.task, task.image))))
-}
-
-pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, ApiError> {
-    Cluster::open(&context).await?;
-    json(&context.exposure.latest.load_full())
-}
-
-pub(crate) async fn scan(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let cluster = Cluster::open(&context).await?;
-    context
-        .advisories
-        .check_ids(request.query.all("id"))
-        .await?;
-    let selection = Selection::new(request.query.all("id"), &request.query.all("package"));
-    let mut named = BTreeSet::new();
-    for name in request.query.all("service") {
-        named.insert(find::service(&cluster, &name)?.id);
-    }
-
-    let running = Running::observe(Store::clone(&cluster), named.clone()).await?;
-    let earlier = context.exposure.survey.load_full();
-    let survey = earlier.renew(&running, cluster.manager()).await;
+/// Scans the images that the named services run, or those of all services if none is named.
+pub async fn scan(
+    monitor: &Monitor,
+    manager: &ManagerHandle,
+    named: BTreeSet<ServiceId>,
+    selection: &Selection,
+) -> Result<ClusterScan, Failure> {
+    let running = Running::observe(manager.local(), named.clone()).await?;
+    let earlier = monitor.survey.load_full();
+    let survey = earlier.renew(&running, manager).await;
 
     let mut images = survey.images(&running);
     for image in &mut images {
         if let Some(software) = survey.software(&image.id) {
-            image.report = report(&context, software).await;
-            image
-                .report
-                .except(&running.exceptions, cluster.manager().now());
+            image.report = report(&monitor.advisories, software).await;
+            image.report.except(&running.exceptions, manager.now());
             selection.apply(software, image);
         }
     }
@@ -78,14 +58,14 @@ pub(crate) async fn scan(context: Arc<Context>, request: Request) -> Result<Resp
             ..ScannedImage::default()
         });
     }
-    json(&ClusterScan {
+    Ok(ClusterScan {
         images,
         idle_services: running.idle,
     })
 }
 
-async fn report(context: &Context, software: &Arc<Software>) -> ScanReport {
-    let report = context.advisories.report(Arc::clone(software)).await;
+async fn report(advisories: &Advisories, software: &Arc<Software>) -> ScanReport {
+    let report = advisories.report(Arc::clone(software)).await;
     report.unwrap_or_else(|failure| not_checked(&failure.message))
 }
 

@@ -1,32 +1,43 @@
 //! Applies the cluster's image policy to new services and containers.
 //!
 //! ## Design notes
-//! - The API checks an image once, when a user asks for it, and pins its digest. Planners and agents never look at the
+//! - Admission checks an image once, when a user asks for it, and pins its digest. Planners and agents never look at the
 //!   policy, so neither a new advisory nor a silent registry can keep a task from restarting.
 //! - A fact that cannot be established breaks its rule.
 
-pub(crate) mod containers;
+pub mod containers;
 mod rules;
 pub(crate) mod services;
 mod source;
 
 use std::sync::Arc;
 
+use shoal_engine::Engine;
 use shoal_engine::registry::Credentials;
 use shoal_engine::sbom::Software;
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::spec::ImagePolicy;
 use shoal_signature::Signature;
 
-use crate::context::Context;
+use crate::advisories::Advisories;
 use crate::signatures;
 use rules::Verdict;
 
-pub(crate) use rules::Keys;
+pub use rules::Keys;
+pub use source::software_of_platforms;
+
+/// Gathers the facts that the policy asks for.
+#[derive(Clone)]
+pub struct Checker {
+    pub engine: Engine,
+    pub node: Arc<dyn NodeControl>,
+    pub advisories: Arc<Advisories>,
+}
 
 /// Returns why an image lacks the required signatures. `exact` has the form `NAME@DIGEST`.
 async fn check_signatures(
-    context: &Context,
+    checker: &Checker,
     keys: &Keys,
     exact: &str,
     login: Credentials,
@@ -35,7 +46,7 @@ async fn check_signatures(
     let digest = &parsed.to_string();
     let is_enough = |found: &[Signature]| keys.check(found, digest).is_ok();
 
-    let found = signatures::find(context, exact, login, &is_enough).await;
+    let found = signatures::find(&checker.engine, &*checker.node, exact, login, &is_enough).await;
     let mut found = found.map_err(|failure| {
         format!("no valid signature is known, and its registry cannot be asked: {failure}")
     })?;
@@ -43,7 +54,7 @@ async fn check_signatures(
 
     // The next check needs no other machine. A node keeps few signatures, so foreign ones must not displace these.
     found.retain(|signature| keys.trust(signature, digest));
-    if let Err(failure) = context.engine.images().add_signatures(parsed, found).await {
+    if let Err(failure) = checker.engine.images().add_signatures(parsed, found).await {
         tracing::warn!(image = exact, %failure, "cannot keep signatures");
     }
     Ok(())
@@ -51,15 +62,15 @@ async fn check_signatures(
 
 /// Judges the software of each platform of an image.
 async fn check_software(
-    context: &Context,
+    checker: &Checker,
     policy: &ImagePolicy,
     lists: Result<Vec<Arc<Software>>, Failure>,
     verdict: &mut Verdict,
 ) {
-    let now = context.engine.options().clock.now();
+    let now = checker.engine.options().clock.now();
     let scan = async {
         for software in lists? {
-            verdict.add_report(policy, context.advisories.report(software).await?, now);
+            verdict.add_report(policy, checker.advisories.report(software).await?, now);
         }
         Ok::<_, Failure>(())
     };

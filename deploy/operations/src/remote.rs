@@ -1,11 +1,12 @@
-//! The manager's side of a request to a node.
+//! The manager's side of a request to a node. `deploy/api/src/remote/routes.rs` lists the paths.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{Request, Response};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -15,13 +16,12 @@ use shoal_manager::ManagerHandle;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
 
-use crate::error::ApiError;
-use crate::response::{Body, empty_body, full_body};
-
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_LIMIT_BYTES: usize = 32 << 20;
 /// Number of nodes that one request asks at the same time.
-pub(crate) const FAN_OUT: usize = 128;
+pub const FAN_OUT: usize = 128;
+
+type Body = UnsyncBoxBody<Bytes, Failure>;
 
 #[derive(Deserialize)]
 struct ErrorBody {
@@ -29,7 +29,7 @@ struct ErrorBody {
 }
 
 /// Sends a request on a stream of its own, and returns when the head of the response has arrived.
-pub(super) async fn send(
+pub async fn send(
     manager: &ManagerHandle,
     node: NodeId,
     request: Request<Body>,
@@ -44,12 +44,12 @@ pub(super) async fn send(
 }
 
 /// Returns the JSON answer of a node to a `GET` request.
-pub(crate) async fn fetch<T: DeserializeOwned>(
+pub async fn fetch<T: DeserializeOwned>(
     manager: &ManagerHandle,
     node: NodeId,
     path: &str,
-) -> Result<T, ApiError> {
-    Ok(ask(manager, node, Request::get(path).body(empty_body())).await?)
+) -> Result<T, Failure> {
+    ask(manager, node, Request::get(path).body(Body::default())).await
 }
 
 async fn ask<T: DeserializeOwned>(
@@ -94,7 +94,7 @@ pub(crate) async fn from_each<T: DeserializeOwned>(
     manager: &ManagerHandle,
     nodes: Vec<NodeId>,
     path: &str,
-) -> Vec<(NodeId, Result<T, ApiError>)> {
+) -> Vec<(NodeId, Result<T, Failure>)> {
     let ask = |node| async move { (node, fetch(manager, node, path).await) };
     let mut answers: Vec<_> = stream::iter(nodes)
         .map(ask)
@@ -113,7 +113,8 @@ pub(crate) async fn post_to_each<T: DeserializeOwned>(
     body: &(impl Serialize + Sync),
 ) -> Result<Vec<Result<T, Failure>>, Failure> {
     let body = Bytes::from(serde_json::to_vec(body).map_err(|error| Failure::internal(&error))?);
-    let request = || Request::post(path).body(full_body(body.clone()));
+    let body = Full::new(body).map_err(|never| match never {});
+    let request = || Request::post(path).body(Body::new(body.clone()));
     let answers = stream::iter(nodes).map(|node| ask(manager, node, request()));
     Ok(answers.buffer_unordered(FAN_OUT).collect().await)
 }

@@ -5,8 +5,6 @@
 //! Each file has both sides of one question. A node that does not answer costs only its own figures.
 
 mod history;
-pub(crate) mod nodes;
-pub(crate) mod services;
-pub(crate) mod tasks;
-
-pub(crate) use history::History;
+pub mod nodes;
+pub mod services;
+pub mod tasks;

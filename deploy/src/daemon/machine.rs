@@ -8,7 +8,6 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use ipnet::Ipv4Net;
 use shoal_agent::{Agent, AgentHandle};
-use shoal_api::AdvisoryStore;
 use shoal_engine::Engine;
 use shoal_engine::cluster::ClusterNetworks;
 use shoal_engine::network::{ClusterNetworkState, routed_networks};
@@ -17,6 +16,7 @@ use shoal_manager::ManagerOptions;
 use shoal_node::DATA_PATH_PORT;
 use shoal_node::address::{self, Interfaces};
 use shoal_node::machine::{AgentStart, Machine, Overlays};
+use shoal_operations::advisories::AdvisoryStore;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 

@@ -17,17 +17,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use shoal_api::Exposure;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
 use shoal_node::Node;
 use shoal_node::control::NodeControl;
+use shoal_operations::exposure::Monitor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +43,7 @@ const CLIENTS: usize = 16;
 struct Sources {
     engine: Engine,
     node: Node,
-    exposure: Arc<ArcSwap<Exposure>>,
+    exposure: Arc<Monitor>,
     restarts: Arc<Restarts>,
 }
 
@@ -61,7 +60,7 @@ pub(crate) fn start(
     listener: Option<TcpListener>,
     engine: &Engine,
     node: &Node,
-    exposure: &Arc<ArcSwap<Exposure>>,
+    exposure: &Arc<Monitor>,
     shutdown: &CancellationToken,
 ) {
     if let Some(listener) = listener {
@@ -165,7 +164,7 @@ async fn render(sources: &Sources) -> anyhow::Result<String> {
     // Counting the tasks of a large cluster would delay the heartbeats on this thread.
     let members = leader.members().await;
     let restarts = Arc::clone(&sources.restarts);
-    let exposure = sources.exposure.load_full();
+    let exposure = sources.exposure.latest();
     let rendering = tokio::task::spawn_blocking(move || {
         cluster::add(&mut page, &leader.local(), &members, &restarts);
         exposure::add(&mut page, &leader.local(), &exposure, leader.now());

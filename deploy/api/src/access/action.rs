@@ -82,7 +82,7 @@ pub(crate) fn check(
     };
     match action.least_role() {
         UserRole::Viewer => return Ok(()),
-        needed if needed != user.role => return Err(Refusal::needs(needed).of(user)),
+        needed if needed != user.role => return Err(Refusal::needs(needed).of(user).into()),
         UserRole::Deployer | UserRole::Admin => {}
     }
 
@@ -143,5 +143,6 @@ fn check_object(
             )
         }
     };
-    verdict.map(|()| id).map_err(|refusal| refusal.of(user))
+    verdict.map_err(|refusal| refusal.of(user))?;
+    Ok(id)
 }

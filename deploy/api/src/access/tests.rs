@@ -1,9 +1,14 @@
 //! Every route with every role. A route that these lists lack must refuse everybody but admins.
 
-use http::Method;
-use shoal_proto::id::ServiceId;
+use std::sync::Arc;
 
-use super::testing::{BLOG, SHOP, callers, store};
+use http::Method;
+use shoal_manager_core::change::Change;
+use shoal_proto::id::{ServiceId, TaskId};
+use shoal_proto::object::Task;
+use shoal_proto::spec::{Mount, TaskSpec};
+
+use super::testing::{BLOG, SHOP, apply, callers, store, with};
 use super::*;
 use crate::routes::router;
 
@@ -134,4 +139,32 @@ fn the_handler_gets_the_id_of_the_checked_object() {
     let mut params = ["shop_one".to_owned()];
     assert_eq!(check(&identity, Action::ChangeService, &mut params), Ok(()));
     assert_eq!(params, [ServiceId::from_bits(SHOP).to_string()]);
+}
+
+#[test]
+fn an_old_task_with_access_to_the_host_is_not_entered() {
+    let mut store = store();
+    let id = TaskId::from_bits(9);
+    let spec = Arc::new(with(|task: &mut TaskSpec| {
+        task.container.mounts.push(Mount::default())
+    }));
+    apply(
+        &mut store,
+        &[Change::put(Task {
+            id,
+            spec,
+            service_id: ServiceId::from_bits(SHOP),
+            slot: 2,
+            ..Task::default()
+        })],
+    );
+
+    let [_, caller, _] = callers();
+    let identity = Identity {
+        caller,
+        store: Some(store),
+    };
+    let enter = |id: TaskId| check(&identity, Action::EnterTask, &mut [id.to_string()]);
+    assert_eq!(enter(TaskId::from_bits(SHOP)), Ok(()));
+    assert!(enter(id).unwrap_err().message().contains("bind mount"));
 }

@@ -117,7 +117,7 @@ impl Pending {
             return;
         };
 
-        self.context.audit_log.add(AuditEntry {
+        self.context.operations.audit_log.add(AuditEntry {
             time: self.context.engine.options().clock.now().to_string(),
             node: rustix::system::uname().nodename().to_string_lossy().into(),
             user: shortened(&entry.user),

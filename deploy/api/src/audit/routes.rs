@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use shoal_api_types::AuditList;
+use shoal_operations::remote;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
 
-use super::selection::{Selection, forwarded};
+use super::query::{forwarded, selection};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::query::Query;
-use crate::remote;
 use crate::request::Request;
 use crate::response::{Response, json};
 use crate::swarm::access::Cluster;
@@ -23,7 +23,7 @@ type Answer = Result<Response, ApiError>;
 /// Lists the entries of all managers, or of one node. A daemon without a manager lists its own.
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;
-    let selection = Selection::parse(query)?;
+    let selection = selection(query)?;
 
     if let Some(name) = query.non_empty("node") {
         let cluster = Cluster::open(&context).await?;
@@ -80,12 +80,12 @@ async fn read_node(
     }
 
     let path = format!("/audit?{}", forwarded(query));
-    remote::fetch(cluster.manager(), node, &path).await
+    Ok(remote::fetch(cluster.manager(), node, &path).await?)
 }
 
 async fn read_local(context: &Context, query: &Query) -> Result<AuditList, ApiError> {
-    let selection = Selection::parse(query)?;
-    let log = Arc::clone(&context.audit_log);
+    let selection = selection(query)?;
+    let log = Arc::clone(&context.operations.audit_log);
 
     let list = tokio::task::spawn_blocking(move || log.read(&selection)).await;
     Ok(list.map_err(|error| Failure::internal(&error))?)

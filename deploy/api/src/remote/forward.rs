@@ -7,9 +7,10 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use shoal_engine::model::{ExecCreate, ExecStart};
+use shoal_operations::remote;
 use shoal_proto::error::Failure;
 
-use super::{client, splice};
+use super::splice;
 use crate::body::cut_short;
 use crate::context::Context;
 use crate::error::ApiError;
@@ -115,7 +116,7 @@ async fn forward(
     // An upload can take hours, and an old store would keep all objects that have changed since.
     let manager = cluster.manager().clone();
     drop(cluster);
-    let response = client::send(&manager, node, outgoing).await?;
+    let response = remote::send(&manager, node, outgoing).await?;
     match request.upgrade {
         Some(upgrade) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
             take_over(upgrade, response).await

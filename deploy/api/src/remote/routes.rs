@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{evidence, task};
 use crate::access::{Caller, Peer};
-use crate::advisories::spread;
+use crate::audit;
 use crate::context::Context;
 use crate::doctor;
 use crate::response::empty;
 use crate::router::{Router, route};
+use crate::routes::{advisories, exposure, signatures, software, usage};
 use crate::server::{Server, Transport, serve_connection};
-use crate::{audit, exposure, signatures, software, usage};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -31,17 +31,17 @@ fn router() -> Router<Context> {
         route!(GET "/tasks/{id}/top", InspectTask => task::top),
         route!(GET "/tasks/{id}/evidence", ReadLogs => evidence::of_task),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
-        route!(GET "/signatures/{id}", Read => signatures::routes::list_local),
-        route!(POST "/signatures/{id}", Admin => signatures::routes::add_local),
-        route!(GET "/advisories/digest", Read => spread::show_digest),
-        route!(POST "/advisories", Admin => spread::receive),
+        route!(GET "/signatures/{id}", Read => signatures::list_local),
+        route!(POST "/signatures/{id}", Admin => signatures::add_local),
+        route!(GET "/advisories/digest", Read => advisories::show_digest),
+        route!(POST "/advisories", Admin => advisories::receive),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/images/platforms/software", Read => software::list_platforms),
         route!(GET "/doctor", AdminRead => doctor::answer),
-        route!(GET "/stats", Read => usage::tasks::measure),
-        route!(GET "/usage", Read => usage::nodes::measure),
-        route!(GET "/services/{id}/usage", Read => usage::services::recall),
+        route!(GET "/stats", Read => usage::measure_tasks),
+        route!(GET "/usage", Read => usage::measure_node),
+        route!(GET "/services/{id}/usage", Read => usage::recall_service),
     ])
 }
 

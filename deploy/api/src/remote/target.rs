@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use shoal_api_types::TaskTarget;
 use shoal_manager_core::store::Store;
+use shoal_operations::tasks::{is_live, shown};
 use shoal_proto::error::Failure;
 use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
@@ -15,7 +15,6 @@ use crate::request::Request;
 use crate::response::{Response, json};
 use crate::swarm::access::Cluster;
 use crate::swarm::find;
-use crate::swarm::services::lacks_node;
 
 /// A shorter text, such as a mistyped `db`, would be the beginning of some id in a large cluster.
 const SHORTEST_ID: usize = 8;
@@ -24,28 +23,6 @@ const SHORTEST_ID: usize = 8;
 pub(crate) async fn resolve(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let cluster = Cluster::open(&context).await?;
     json(&shown(&cluster, best(&cluster, request.id())?))
-}
-
-pub(crate) fn shown(store: &Store, task: &Task) -> TaskTarget {
-    let node = task
-        .node_id
-        .map(|id| store.node_name(id))
-        .unwrap_or_default();
-    let name = match task.slot() {
-        Slot::Numbered(number) => format!("{}.{number}", task.service_name),
-        Slot::OnNode(_) => format!("{}.{node}", task.service_name),
-    };
-    TaskTarget {
-        id: task.id.to_string(),
-        name,
-        node,
-    }
-}
-
-/// Returns whether a task has a process. A task that waits for its first health check has one.
-pub(crate) fn is_live(store: &Store, task: &Task) -> bool {
-    matches!(task.status.state, TaskState::Starting | TaskState::Running)
-        && !lacks_node(store, task)
 }
 
 /// Returns the tasks that `text` names and `admits` accepts. A task's own name or id finds it in any state, because

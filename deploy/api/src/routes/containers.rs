@@ -11,6 +11,7 @@ use shoal_engine::model::{
     ContainerConfig, CreateRequest, HostConfig, NetworkingConfig, UpdateRequest,
 };
 use shoal_engine::stats::Cgroups;
+use shoal_operations::policy;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 
@@ -19,7 +20,6 @@ use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::gate;
-use crate::policy;
 use crate::request::{Request, decode_value};
 use crate::response::{Response, empty, json, json_status, no_content};
 
@@ -95,8 +95,12 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         ));
     }
     let told = gate::create(&mut body, request.version, Cgroups::of_host().is_unified())?;
-    let mut created =
-        policy::containers::create(&context, request.query.non_empty("name"), body).await?;
+    let mut created = policy::containers::create(
+        &context.operations.policy,
+        request.query.non_empty("name"),
+        body,
+    )
+    .await?;
     if let Some(name) = context.engine.containers().name(&created.id) {
         request.record.name_object(&name);
     }
@@ -139,7 +143,7 @@ pub(super) async fn start(context: Arc<Context>, request: Request) -> Answer {
         ));
     }
     if request.wants(Adaptation::ComposeStart) {
-        crate::outputs::await_subscription(&context, request.id()).await;
+        crate::outputs::await_subscription(&context.engine, &context.outputs, request.id()).await;
     }
     if !checkpoints::start_from(&context, &request).await? {
         let started = context.engine.containers().start(request.id()).await;

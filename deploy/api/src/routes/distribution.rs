@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json as value};
 use shoal_engine::image::platform::Platform;
 use shoal_engine::registry::Distribution;
+use shoal_operations::tags::{Answer, Found, ask, look_up, tag_and_digest};
 use shoal_proto::image::ImageDescriptor;
 
 use super::images::credentials;
@@ -14,7 +15,6 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
-use crate::tags::{Answer, Found, ask, look_up, tag_and_digest};
 
 pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let name = request.id();
@@ -34,7 +34,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     // The command lines ask for a service. Other programs want to know whether an image has been pushed.
     if !request.wants(Adaptation::ClusterTags) {
         return json(&described(
-            &ask(&context, name, credentials(&request)).await?,
+            &ask(&context.engine, name, credentials(&request)).await?,
         ));
     }
 
@@ -42,7 +42,8 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         let digest = digest.to_owned();
         note(&context, Answer::Fixed { tag, digest });
     }
-    let found = look_up(&context, name, credentials(&request), false).await?;
+    let login = credentials(&request);
+    let found = look_up(&context.engine, &*context.node, name, login, false).await?;
     if let Some(given) = found.answer(name) {
         note(&context, given);
     }
@@ -55,7 +56,11 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
 
 fn note(context: &Context, answer: Answer) {
     if let Some(manager) = context.node.manager() {
-        context.tag_answers.note(answer, manager.now());
+        context
+            .operations
+            .admission
+            .answers
+            .note(answer, manager.now());
     }
 }
 

@@ -18,6 +18,7 @@ use shoal_engine::model::{ImageListOptions, ImageSummary, ProgressMessage};
 use shoal_engine::registry::{
     Credentials, ListRequest, PullRequest, PushRequest, SearchRequest, VerifyRequest,
 };
+use shoal_operations::policy;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::body::{RequestBody, cut_short};
@@ -219,7 +220,7 @@ async fn pull(context: Arc<Context>, request: &Request) -> Answer {
         platform,
         credentials: credentials(request),
     };
-    let messages = crate::policy::containers::pull(context, pull).await?;
+    let messages = policy::containers::pull(context.operations.policy.clone(), pull).await?;
     Ok(progress(messages).await)
 }
 

@@ -114,6 +114,6 @@ pub(super) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     }
 
     let id = context.node.restore(wanted, backup).await?;
-    context.membership_changed.notify_one();
+    context.operations.membership_changed.notify_one();
     json(&id.to_string())
 }

@@ -251,7 +251,8 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
     let caller = request.caller;
     // The pace of such a reader delays containers.
     if outputs::is_compose(&filters) && caller.limits().is_none() {
-        events = outputs::paced(context, filters, events);
+        let open = Arc::clone(&context.outputs);
+        events = outputs::paced(context.engine.clone(), open, filters, events);
     }
     let lines = events.filter_map(move |delivery| {
         std::future::ready(match delivery {

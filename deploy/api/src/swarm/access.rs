@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_node::control::{LocalNodeState, LocalNodeStatus};
+use shoal_operations::admission::{Admission, Admitted, Digests};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
 use shoal_proto::time::Timestamp;
 
 use super::model::ManagerStatus;
-use crate::access::{Caller, Directory, check_change};
+use crate::access::{Caller, Directory};
 use crate::context::Context;
 use crate::error::ApiError;
 
@@ -34,6 +36,7 @@ const STARTING: &str = "The manager of this node is starting: try again in a mom
 /// This node's manager, and the state of the cluster at the time of the request.
 pub(crate) struct Cluster {
     manager: ManagerHandle,
+    admission: Arc<Admission>,
     store: Store,
     local_node: Option<NodeId>,
 }
@@ -54,6 +57,7 @@ impl Cluster {
         Ok(Self {
             store: manager.local(),
             manager,
+            admission: Arc::clone(&context.operations.admission),
             local_node: status.node_id,
         })
     }
@@ -77,15 +81,25 @@ impl Cluster {
         self.local_node
     }
 
-    /// Changes the desired state, if the caller may make this change. Returns when the change is committed.
-    pub(crate) async fn control(
+    pub(crate) async fn admit<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: ControlRequest,
+        digests: Digests,
+    ) -> Result<Admitted<'a>, Failure> {
+        self.admission
+            .admit(&self.manager, caller, request, digests)
+            .await
+    }
+
+    /// Admits a request and sends it. Returns when the change is committed.
+    pub(crate) async fn submit(
         &self,
         caller: &Caller,
-        mut request: ControlRequest,
+        request: ControlRequest,
     ) -> Result<ControlResponse, ApiError> {
-        // A client can delay its body, so the store from the beginning of the request may be old.
-        check_change(caller, &self.manager.local(), &mut request)?;
-        Ok(self.manager.control(request).await?)
+        let admitted = self.admit(caller, request, Digests::default()).await?;
+        Ok(admitted.send().await?)
     }
 
     /// Returns the status of each manager, by node.

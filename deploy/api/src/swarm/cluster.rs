@@ -47,7 +47,7 @@ pub(crate) async fn init(context: Arc<Context>, mut request: Request) -> Answer 
         return Err(Failure::unavailable(MEMBER).into());
     }
     let id = context.node.init(init).await?;
-    context.membership_changed.notify_one();
+    context.operations.membership_changed.notify_one();
     json(&id.to_string())
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn join(context: Arc<Context>, mut request: Request) -> Answer 
         return Err(Failure::unavailable(MEMBER).into());
     }
     context.node.join(join).await?;
-    context.membership_changed.notify_one();
+    context.operations.membership_changed.notify_one();
     Ok(empty(StatusCode::OK))
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
         rotate_manager_token: request.query.flag("rotateManagerToken"),
         rotate_unlock_key: request.query.flag("rotateManagerUnlockKey"),
     };
-    cluster.control(&request.caller, change).await?;
+    cluster.submit(&request.caller, change).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -110,6 +110,6 @@ pub(crate) async fn unlock(context: Arc<Context>, mut request: Request) -> Answe
         _ => return Err(Failure::conflict("swarm is not locked").into()),
     }
     context.node.unlock(body.unlock_key).await?;
-    context.membership_changed.notify_one();
+    context.operations.membership_changed.notify_one();
     Ok(empty(StatusCode::OK))
 }

@@ -29,7 +29,7 @@ pub(crate) async fn run(context: Arc<Context>, request: Request) -> Result<Respo
 
     let replace = request.query.flag("replace");
     match cluster
-        .control(&request.caller, ControlRequest::RunJob { id, replace })
+        .submit(&request.caller, ControlRequest::RunJob { id, replace })
         .await?
     {
         ControlResponse::Service(service, _) => json(&convert::job_status(&service.job)),

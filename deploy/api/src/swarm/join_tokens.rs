@@ -69,7 +69,7 @@ pub(crate) async fn remove_token(context: Arc<Context>, request: Request) -> Ans
     let cluster = Cluster::open(&context).await?;
     cluster.require(Feature::LimitedTokens, "a limited join token")?;
     let removal = ControlRequest::RemoveJoinToken(request.id().to_owned());
-    cluster.control(&request.caller, removal).await?;
+    cluster.submit(&request.caller, removal).await?;
     Ok(no_content())
 }
 

@@ -13,7 +13,6 @@
 //!   read.
 
 mod delay;
-mod origins;
 mod reader;
 mod reading;
 mod tail;
@@ -34,8 +33,6 @@ use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-pub(crate) use self::origins::NamedTasks;
-use self::origins::Origins;
 use self::reader::Reader;
 use super::access::Cluster;
 use super::find;
@@ -43,6 +40,7 @@ use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::hijack::content_type;
+use crate::log_origins::Origins;
 use crate::request::Request;
 use crate::response::{self, Response};
 use crate::routes::streams::log_options;

@@ -291,7 +291,7 @@ pub(crate) async fn create(
     let spec = convert::network_spec(request)?;
     await_removal(cluster, &spec).await;
     match cluster
-        .control(caller, ControlRequest::CreateNetwork(Box::new(spec)))
+        .submit(caller, ControlRequest::CreateNetwork(Box::new(spec)))
         .await?
     {
         ControlResponse::Network(network) => {
@@ -341,7 +341,7 @@ pub(crate) async fn remove(
     id: NetworkId,
 ) -> Result<(), ApiError> {
     cluster
-        .control(caller, ControlRequest::RemoveNetwork(id))
+        .submit(caller, ControlRequest::RemoveNetwork(id))
         .await
         .map(drop)
 }

@@ -92,7 +92,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = Cluster::open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(
+        .submit(
             &request.caller,
             ControlRequest::UpdateNode { id, version, spec },
         )
@@ -104,7 +104,7 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(
+        .submit(
             &request.caller,
             ControlRequest::RemoveNode {
                 id,

@@ -164,7 +164,7 @@ pub(crate) async fn create<P: Payload>(context: Arc<Context>, mut request: Reque
     let cluster = Cluster::unconfirmed(&context)?;
     let spec = convert::payload_spec(P::SPEC, body(&mut request).await?)?;
     request.record.name_object(&spec.name);
-    let response = cluster.control(&request.caller, P::create(spec)).await?;
+    let response = cluster.submit(&request.caller, P::create(spec)).await?;
     let id = P::created(&response).ok_or_else(|| unexpected(&response))?;
     json_status(StatusCode::CREATED, &serde_json::json!({ "ID": id }))
 }
@@ -183,7 +183,7 @@ pub(crate) async fn update<P: Payload>(context: Arc<Context>, mut request: Reque
     }
 
     cluster
-        .control(&request.caller, object.update(version, given.labels))
+        .submit(&request.caller, object.update(version, given.labels))
         .await?;
     Ok(empty(StatusCode::OK))
 }
@@ -191,7 +191,7 @@ pub(crate) async fn update<P: Payload>(context: Arc<Context>, mut request: Reque
 pub(crate) async fn remove<P: Payload>(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let object = P::find(&cluster, request.id())?;
-    cluster.control(&request.caller, object.remove()).await?;
+    cluster.submit(&request.caller, object.remove()).await?;
     Ok(no_content())
 }
 

@@ -17,7 +17,6 @@ use super::{convert, find, model};
 use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, empty, json};
 
@@ -34,7 +33,7 @@ async fn steer(context: &Context, request: Request, steering: Steering) -> Answe
     let cluster = open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
     let change = ControlRequest::SteerService { id, steering };
-    policy::services::control(context, &cluster, &request.caller, change).await?;
+    cluster.submit(&request.caller, change).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -115,7 +114,7 @@ pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
     let cluster = open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(&request.caller, ControlRequest::DrainNode { id, deadline })
+        .submit(&request.caller, ControlRequest::DrainNode { id, deadline })
         .await?;
     Ok(empty(StatusCode::OK))
 }

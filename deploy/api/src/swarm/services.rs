@@ -11,21 +11,22 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::newer::Restrict;
 use shoal_manager_core::validate::service_level;
+use shoal_operations::admission::Digests;
+use shoal_operations::rights::inherits_login;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
+use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
 use super::convert::Resolve;
 use super::{convert, find, gate, jobs, model};
-use crate::access::{Caller, hide, inherits_login};
+use crate::access::{Caller, hide};
 use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, empty, json, json_status};
 
@@ -41,12 +42,6 @@ fn shown(caller: &Caller, store: &Store, service: &Service) -> model::Service {
         hide::service(caller, previous);
     }
     shown
-}
-
-/// Returns whether a task has no node, or one that is down or disconnected.
-pub(crate) fn lacks_node(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
 pub(super) fn status(tasks: TaskCounts) -> model::ServiceStatus {
@@ -202,24 +197,11 @@ fn free_name(context: &Context, store: &Store) -> String {
     }
 }
 
-/// Settles the digest of a spec, and returns the warning for it.
-async fn settle_image(
-    context: &Context,
-    cluster: &Cluster,
-    has_cluster_tags: bool,
-    spec: &mut ServiceSpec,
-    service: Option<&Service>,
-) -> Result<Option<String>, ApiError> {
-    let manager = cluster.manager();
-    let answers = has_cluster_tags.then_some(&context.tag_answers);
-    let answer = answers.and_then(|all| all.take(&spec.task.container.image, manager.now()));
-    Ok(crate::tags::settle(manager, answer, spec, service).await?)
-}
-
-/// Adds this daemon's warning to those of the leader. Returns `None` if there are none.
-fn all_warnings(mut all: Vec<String>, own: Option<String>) -> Option<Vec<String>> {
-    all.extend(own);
-    Some(all).filter(|all| !all.is_empty())
+fn digests(request: &Request) -> Digests {
+    Digests {
+        is_answered: request.wants(Adaptation::ClusterTags),
+        ..Digests::default()
+    }
 }
 
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
@@ -231,18 +213,11 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     request.record.name_object(&spec.name);
     let mut spec = converted(&context, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
-    let warning = settle_image(
-        &context,
-        &cluster,
-        request.wants(Adaptation::ClusterTags),
-        &mut spec,
-        None,
-    )
-    .await?;
     let change = ControlRequest::CreateService(Box::new(spec));
-    match policy::services::control(&context, &cluster, &request.caller, change).await? {
+    let admitted = cluster.admit(&request.caller, change, digests(&request));
+    match admitted.await?.send().await? {
         ControlResponse::Service(service, warnings) => {
-            let warnings = all_warnings(warnings, warning);
+            let warnings = Some(warnings).filter(|all| !all.is_empty());
             let body = serde_json::json!({ "ID": service.id.to_string(), "Warnings": warnings });
             json_status(StatusCode::CREATED, &body)
         }
@@ -264,7 +239,6 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = Cluster::open(&context).await?;
     let service = Arc::clone(find::service(&cluster, request.id())?);
     let id = service.id;
-    let mut warning = None;
     let change = match request.query.text("rollback") {
         "" | "none" => {
             let spec = spec(&mut request).await?;
@@ -285,14 +259,6 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             };
             let known = known.filter(|known| inherits_login(&request.caller, &spec, known));
             add_credentials(&mut spec, request.header(AUTH_HEADER), known);
-            warning = settle_image(
-                &context,
-                &cluster,
-                request.wants(Adaptation::ClusterTags),
-                &mut spec,
-                Some(&service),
-            )
-            .await?;
             ControlRequest::UpdateService { id, version, spec }
         }
         "previous" => ControlRequest::RollbackService { id, version },
@@ -302,7 +268,8 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             )));
         }
     };
-    match policy::services::control(&context, &cluster, &request.caller, change).await? {
+    let admitted = cluster.admit(&request.caller, change, digests(&request));
+    match admitted.await?.send().await? {
         ControlResponse::Service(_, warnings) => {
             // A script that finds no status after its update would conclude that nothing is left to do.
             let is_pending = |store: &Store| {
@@ -312,7 +279,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             };
             let manager = cluster.manager();
             manager.wait_while(UPDATE_START_LIMIT, is_pending).await;
-            let warnings = all_warnings(warnings, warning);
+            let warnings = Some(warnings).filter(|all| !all.is_empty());
             json(&serde_json::json!({ "Warnings": warnings }))
         }
         other => Err(unexpected(&other)),
@@ -333,7 +300,7 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let id = find::service(&cluster, request.id())?.id;
     cluster
-        .control(&request.caller, ControlRequest::RemoveService(id))
+        .submit(&request.caller, ControlRequest::RemoveService(id))
         .await?;
     Ok(empty(StatusCode::OK))
 }

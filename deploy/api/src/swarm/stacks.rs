@@ -1,6 +1,5 @@
 //! Routes of stacks. Docker has none; `deploy/api/types/src/stack.rs` lists them.
 
-mod images;
 mod plan;
 mod request;
 mod status;
@@ -18,10 +17,8 @@ use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::access::{Cluster, unexpected};
 use super::model;
-use crate::access::Caller;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, json};
 
@@ -36,20 +33,9 @@ async fn open(context: &Context) -> Result<Cluster, ApiError> {
     Ok(cluster)
 }
 
-/// Sends a request to the leader, and answers with the warnings of both daemons.
-async fn submit(
-    context: &Context,
-    cluster: &Cluster,
-    caller: &Caller,
-    request: ControlRequest,
-    own_warnings: Vec<String>,
-) -> Answer {
-    match policy::services::control(context, cluster, caller, request).await? {
-        ControlResponse::Stack {
-            revision,
-            mut warnings,
-        } => {
-            warnings.extend(own_warnings);
+fn accepted(response: ControlResponse) -> Answer {
+    match response {
+        ControlResponse::Stack { revision, warnings } => {
             json(&model::StackAccepted { revision, warnings })
         }
         other => Err(unexpected(&other)),
@@ -58,26 +44,14 @@ async fn submit(
 
 pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = open(&context).await?;
-    let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
-    submit(
-        &context,
-        &cluster,
-        &request.caller,
-        ControlRequest::DeployStack(Box::new(wanted)),
-        warnings,
-    )
-    .await
+    let admitted = request::read(&context, &cluster, &mut request).await?;
+    accepted(admitted.send().await?)
 }
 
 pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = open(&context).await?;
-    let (mut wanted, mut warnings) = request::read(&context, &cluster, &mut request).await?;
-    let specs = wanted
-        .services
-        .iter_mut()
-        .map(|one| &mut one.spec)
-        .collect();
-    warnings.extend(policy::services::rehearse(&context, &cluster, specs).await?);
+    let admitted = request::read(&context, &cluster, &mut request).await?;
+    let (wanted, warnings) = admitted.into_stack()?;
 
     let store = cluster.manager().local();
     let now = cluster.manager().now();
@@ -99,27 +73,15 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     let to = request.query.get("to").map(parse).transpose()?;
     let name = request.id().to_owned();
     let cluster = open(&context).await?;
-    submit(
-        &context,
-        &cluster,
-        &request.caller,
-        ControlRequest::RollbackStack { name, to },
-        Vec::new(),
-    )
-    .await
+    let change = ControlRequest::RollbackStack { name, to };
+    accepted(cluster.submit(&request.caller, change).await?)
 }
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let name = request.id().to_owned();
     let cluster = open(&context).await?;
-    submit(
-        &context,
-        &cluster,
-        &request.caller,
-        ControlRequest::RemoveStack(name),
-        Vec::new(),
-    )
-    .await
+    let change = ControlRequest::RemoveStack(name);
+    accepted(cluster.submit(&request.caller, change).await?)
 }
 
 pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {

@@ -15,10 +15,10 @@ use shoal_engine::model::{Event, Filters};
 use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::incident::{Incident, incidents};
 use shoal_manager_core::store::{Event as Change, Store};
+use shoal_operations::events::LOOK_FOR_MANAGER;
 use shoal_proto::object::Task;
 use shoal_proto::time::Timestamp;
 
-use super::events::LOOK_FOR_MANAGER;
 use crate::context::Context;
 
 /// Returns the events of tasks, with the meaning that the arguments have for other events.

@@ -16,7 +16,7 @@ use shoal_proto::spec::{
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-pub(super) const NODE: NodeId = NodeId::from_bits(1);
+pub(crate) const NODE: NodeId = NodeId::from_bits(1);
 pub(super) const SERVICE: ServiceId = ServiceId::from_bits(2);
 pub(super) const NETWORK: NetworkId = NetworkId::from_bits(3);
 pub(super) const SECRET: SecretId = SecretId::from_bits(4);

@@ -1,6 +1,5 @@
 //! Routes of users. Docker has no such routes.
 
-use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -22,33 +21,6 @@ type Answer = Result<Response, ApiError>;
 const NO_LISTENER: &str = "\
     this manager has no TLS listener on which a user could connect: start its daemon with \
     --users-addr 0.0.0.0:2376, or set \"users-addr\" in its daemon.json";
-
-/// The listener that the contexts of new users name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserEndpoint {
-    /// DNS names and IP addresses of the listener, the best one first. Empty if it serves all addresses of the node.
-    pub hosts: Vec<String>,
-    pub port: u16,
-    /// Certificates that vouch for an operator's certificate of the daemon, in PEM format. Empty if the listener's
-    /// certificate is from the users' authority.
-    pub authorities_pem: String,
-}
-
-impl UserEndpoint {
-    /// Prefers the address that the node advertises, because other machines are known to reach it.
-    fn url(&self, advertised: IpAddr) -> String {
-        let advertised = advertised.to_string();
-        let host = match self.hosts.first() {
-            Some(first) if !self.hosts.contains(&advertised) => first,
-            _ => &advertised,
-        };
-
-        match host.parse::<Ipv6Addr>() {
-            Ok(_) => format!("tcp://[{host}]:{}", self.port),
-            Err(_) => format!("tcp://{host}:{}", self.port),
-        }
-    }
-}
 
 fn user_json(user: &User) -> model::User {
     model::User {
@@ -122,7 +94,7 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     }
 
     cluster
-        .control(&request.caller, ControlRequest::RemoveUser(name))
+        .submit(&request.caller, ControlRequest::RemoveUser(name))
         .await?;
     Ok(no_content())
 }
@@ -130,26 +102,6 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn url(hosts: &[&str], advertised: &str) -> String {
-        let endpoint = UserEndpoint {
-            hosts: hosts.iter().map(ToString::to_string).collect(),
-            port: 2376,
-            authorities_pem: String::new(),
-        };
-        endpoint.url(advertised.parse().unwrap())
-    }
-
-    #[test]
-    fn a_context_names_the_advertised_address_if_the_listener_serves_it() {
-        assert_eq!(url(&[], "192.0.2.1"), "tcp://192.0.2.1:2376");
-        assert_eq!(url(&[], "2001:db8::1"), "tcp://[2001:db8::1]:2376");
-        assert_eq!(
-            url(&["m1", "192.0.2.1"], "192.0.2.1"),
-            "tcp://192.0.2.1:2376"
-        );
-        assert_eq!(url(&["m1", "192.0.2.9"], "192.0.2.1"), "tcp://m1:2376");
-    }
 
     #[test]
     fn a_role_has_no_default() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::{OptionFuture, join_all};
 use shoal_manager_core::diagnosis::{Diagnosis, Exclusion, Finding};
 use shoal_manager_core::store::Store;
+use shoal_operations::remote;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
@@ -15,7 +16,6 @@ use super::rollouts::slot_name;
 use super::{find, model};
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::remote;
 use crate::request::Request;
 use crate::response::{Response, json};
 
@@ -98,7 +98,7 @@ async fn evidence(cluster: &Cluster, task: &Task, with_health: bool) -> model::E
     let fetch = remote::fetch(cluster.manager(), node, &path);
     match tokio::time::timeout(EVIDENCE_TIMEOUT, fetch).await {
         Ok(Ok(evidence)) => evidence,
-        Ok(Err(error)) => missing(error.message()),
+        Ok(Err(error)) => missing(&error.message),
         Err(_) => missing("the node does not answer in time"),
     }
 }

@@ -1,45 +1,28 @@
-//! Settles the digest in the image of a new or updated service.
+//! Settles the digest in the image of a new or updated service. No other module writes a digest into a spec.
 //!
 //! ## Design notes
 //! A client asks for the digest of a tag without naming a service, and then creates or updates the service. The
 //! first answer considers the service that got the tag last. An update decides again for its own service.
 
-mod answers;
-mod lookup;
+pub(super) mod stack;
 
 use std::sync::Arc;
 
-use shoal_engine::image::reference::Reference;
+use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::tags::{Deployed, Question, TagName, source_in};
+use shoal_manager_core::tags::{Deployed, Question, source_in};
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::image::{DigestSource, ImageDescriptor};
 use shoal_proto::object::Service;
 use shoal_proto::spec::{Platform, ServiceSpec};
 
-pub(crate) use answers::{Answer, Answers};
-pub(crate) use lookup::{Found, ask, look_up};
-
-pub(crate) fn tag_name(reference: &Reference) -> TagName {
-    TagName {
-        full: reference.to_string(),
-        familiar: reference.familiar(),
-        expand: |name| Some(Reference::parse(name).ok()?.to_string()),
-    }
-}
-
-/// Splits `NAME:TAG@DIGEST`. Returns `None` for other forms.
-pub(crate) fn tag_and_digest(image: &str) -> Option<(TagName, &str)> {
-    let (name, digest) = image.split_once('@')?;
-    let tag = Reference::parse(name)
-        .ok()
-        .filter(|name| name.tag().is_some())?;
-    Some((tag_name(&tag), digest))
-}
+use crate::policy::services::login_of;
+use crate::tags::{Answer, Found, look_up, tag_and_digest};
 
 /// Gives a spec its final digest and the origin of that digest. Returns a warning for the user. `answer` is the one
 /// from which the client has made the image; `service` is `None` for a new service.
-pub(crate) async fn settle(
+pub(super) async fn settle(
     manager: &ManagerHandle,
     answer: Option<Answer>,
     spec: &mut ServiceSpec,
@@ -123,8 +106,34 @@ async fn resolve_again(
     Ok(found.warning.or(news))
 }
 
+/// Gives a spec the present digest of its tag, so that nodes run the image that was checked.
+pub(super) async fn require(
+    engine: &Engine,
+    node: &dyn NodeControl,
+    spec: &mut ServiceSpec,
+) -> Result<(), Failure> {
+    let image = &spec.task.container.image;
+    let found = match look_up(engine, node, image, login_of(spec), false).await? {
+        // A single node packs its own image only on demand.
+        Found::WithoutDigest => look_up(engine, node, image, login_of(spec), true).await?,
+        found => found,
+    };
+
+    let chosen_platforms = spec.task.placement.platforms.clone();
+    pin(spec, &found.image());
+    if !chosen_platforms.is_empty() {
+        Arc::make_mut(&mut spec.task).placement.platforms = chosen_platforms;
+    }
+    spec.digest_source = match found {
+        Found::Registry(_) => DigestSource::Fixed,
+        Found::Cluster(_, found) => found.source,
+        Found::WithoutDigest => DigestSource::Unknown,
+    };
+    Ok(())
+}
+
 /// Replaces the digest and the platforms of a spec, as the command lines would have written them.
-pub(crate) fn pin(spec: &mut ServiceSpec, found: &ImageDescriptor) {
+fn pin(spec: &mut ServiceSpec, found: &ImageDescriptor) {
     if spec.task.container.image.split('@').nth(1) == Some(&found.digest) {
         return;
     }

@@ -8,20 +8,19 @@ use shoal_advisory::Ecosystem;
 use shoal_api_types::AdvisoryChange;
 use shoal_proto::error::{Failure, chain};
 
-use super::internal;
 use super::store::IDLE_TIMEOUT;
-use crate::context::Context;
+use super::{Advisories, internal};
 
 /// Longest time between two checks of the schedule, and so between two tries after a failure.
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 pub(super) async fn update(
-    context: &Context,
+    advisories: &Advisories,
     ecosystem: Ecosystem,
 ) -> Result<AdvisoryChange, Failure> {
-    let store = &context.advisories.store;
+    let store = &advisories.store;
     let url = format!("{}/{ecosystem}/all.zip", store.options.source);
-    let change = import(context, &url).await.map_err(|failure| {
+    let change = import(advisories, &url).await.map_err(|failure| {
         Failure::unavailable(format!("cannot import {}: {failure}", without_login(&url)))
     })?;
 
@@ -31,8 +30,8 @@ pub(super) async fn update(
     Ok(change)
 }
 
-async fn import(context: &Context, url: &str) -> Result<AdvisoryChange, Failure> {
-    let request = context.engine.registry().web_client()?.get(url).send();
+async fn import(advisories: &Advisories, url: &str) -> Result<AdvisoryChange, Failure> {
+    let request = advisories.engine.registry().web_client()?.get(url).send();
     let answer = tokio::time::timeout(IDLE_TIMEOUT, request)
         .await
         .map_err(|_| Failure::unavailable("the server does not answer"))?
@@ -41,11 +40,11 @@ async fn import(context: &Context, url: &str) -> Result<AdvisoryChange, Failure>
 
     let chunks = answer.bytes_stream();
     let chunks = chunks.map_err(|error| Failure::unavailable(chain(&error.without_url())));
-    context.advisories.store.import(chunks).await
+    advisories.store.import(chunks).await
 }
 
-pub(super) async fn on_schedule(context: &Context) {
-    let store = &context.advisories.store;
+pub(super) async fn on_schedule(advisories: &Advisories) {
+    let store = &advisories.store;
     let Some(every) = store.options.update_every else {
         return;
     };
@@ -55,7 +54,7 @@ pub(super) async fn on_schedule(context: &Context) {
             if age(&store.folder.join(marker_of(ecosystem))).is_some_and(|age| age < every) {
                 continue;
             }
-            match update(context, ecosystem).await {
+            match update(advisories, ecosystem).await {
                 Ok(change) => tracing::info!(%ecosystem, change.changed, "updated the advisories"),
                 Err(failure) => tracing::warn!(%failure, "cannot update the advisories"),
             }

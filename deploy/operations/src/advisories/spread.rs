@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use shoal_advisory::{Digest, Snapshot};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use shoal_advisory::Digest;
 use shoal_api_types::AdvisoryChange;
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::Failure;
@@ -23,12 +25,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
 
-use super::routes::{Answer, chunks};
 use super::{Advisories, AdvisoryStore, internal};
-use crate::context::Context;
 use crate::remote;
-use crate::request::Request;
-use crate::response::{json, stream};
 
 /// Time between two looks for managers that are new or back.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -60,13 +58,13 @@ pub(super) async fn follow(advisories: &Advisories) {
 }
 
 /// Passes a user's change on, and returns a warning for each manager that lacks it.
-pub(super) async fn after_change(context: Arc<Context>) -> Vec<String> {
-    if context.node.manager().is_none() && context.node.agent().is_some() {
+pub(super) async fn after_change(advisories: Arc<Advisories>) -> Vec<String> {
+    if advisories.node.manager().is_none() && advisories.node.agent().is_some() {
         let warning = "this worker uses its own advisories only if it gets none from a manager";
         return vec![warning.to_owned()];
     }
 
-    let round = tokio::spawn(async move { round(&context.advisories).await });
+    let round = tokio::spawn(async move { round(&advisories).await });
     match timeout(PATIENCE, round).await {
         Ok(Ok(warnings)) => warnings,
         _ => vec!["the other managers are still receiving the change".to_owned()],
@@ -140,7 +138,7 @@ async fn digest_of(manager: &ManagerHandle, peer: &Node) -> Result<Digest, Failu
     if !peer.supports(Feature::Scans) {
         return Err(Failure::unavailable("the node needs an upgrade"));
     }
-    Ok(remote::fetch(manager, peer.id, "/advisories/digest").await?)
+    remote::fetch(manager, peer.id, "/advisories/digest").await
 }
 
 async fn send(
@@ -155,9 +153,9 @@ async fn send(
     file.rewind().map_err(internal)?;
 
     let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES);
-    let body = stream("application/json", pieces.map_err(internal)).into_body();
+    let body = StreamBody::new(pieces.map_ok(Frame::data).map_err(internal));
     let request = http::Request::post("/advisories")
-        .body(body)
+        .body(body.boxed_unsync())
         .map_err(internal)?;
 
     let sending = remote::exchange::<AdvisoryChange>(manager, peer, request);
@@ -165,15 +163,4 @@ async fn send(
         .await
         .map_err(internal)?
         .map(drop)
-}
-
-pub(crate) async fn show_digest(context: Arc<Context>, _: Request) -> Answer {
-    let digest = context.advisories.store.read(Snapshot::digest).await?;
-    json(&digest.unwrap_or_default())
-}
-
-pub(crate) async fn receive(context: Arc<Context>, request: Request) -> Answer {
-    let store = &context.advisories.store;
-    let file = store.spool(chunks(request.body)).await?;
-    json(&store.write(|database| database.merge(file)).await?)
 }

@@ -24,7 +24,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct AuditLog {
+pub struct AuditLog {
     /// In the order of [`AuditOutcome::ALL`].
     journals: [Journal; 3],
     has_entries: Notify,
@@ -49,7 +49,7 @@ struct Queue {
 }
 
 impl AuditLog {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub fn new(folder: &Path) -> Self {
         Self::with_limit(folder, FILE_LIMIT_BYTES)
     }
 
@@ -70,13 +70,13 @@ impl AuditLog {
         }
     }
 
-    pub(super) fn add(&self, entry: AuditEntry) {
+    pub fn add(&self, entry: AuditEntry) {
         self.journals[entry.outcome as usize].add(entry);
         self.has_entries.notify_one();
     }
 
     /// Writes entries until `server` has ended, and then writes the remaining ones.
-    pub(crate) async fn write_during(self: Arc<Self>, server: impl Future<Output = ()>) {
+    pub async fn write_during(self: Arc<Self>, server: impl Future<Output = ()>) {
         let writing = async {
             loop {
                 self.has_entries.notified().await;
@@ -112,7 +112,7 @@ impl AuditLog {
     }
 
     /// Returns the newest entries of a selection, including those that are not written yet. Blocks.
-    pub(super) fn read(&self, selection: &Selection) -> AuditList {
+    pub fn read(&self, selection: &Selection) -> AuditList {
         let mut list = AuditList::default();
 
         for (outcome, journal) in AuditOutcome::ALL.into_iter().zip(&self.journals) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use shoal_api_types::{Exposure, ScanReport};
+use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -14,7 +16,7 @@ use super::running::Running;
 use super::summary::{Announced, summarize};
 use super::survey::Survey;
 use super::{is_unchecked, report};
-use crate::context::Context;
+use crate::advisories::Advisories;
 
 /// Time in which changes are collected.
 const DEBOUNCE: Duration = Duration::from_secs(2);
@@ -25,41 +27,49 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Exceptions expire and advisories grow old without any change.
 const REFRESH: Duration = Duration::from_mins(15);
 
-pub(crate) struct Monitor {
-    pub(super) latest: Arc<ArcSwap<Exposure>>,
+pub struct Monitor {
+    engine: Engine,
+    pub(super) advisories: Arc<Advisories>,
+    latest: ArcSwap<Exposure>,
     pub(super) survey: ArcSwap<Survey>,
 }
 
 impl Monitor {
-    pub(crate) fn new(latest: Arc<ArcSwap<Exposure>>) -> Self {
+    pub fn new(engine: Engine, advisories: Arc<Advisories>) -> Self {
         Self {
-            latest,
+            engine,
+            advisories,
+            latest: ArcSwap::default(),
             survey: ArcSwap::default(),
         }
     }
-}
 
-/// Runs while this node is a manager with advisories. Without advisories, nothing wakes it.
-pub(crate) async fn follow(context: Arc<Context>) {
-    let mut advisories = context.advisories.changes();
-    while advisories.wait_for(|version| *version != 0).await.is_ok() {
-        if let Some(manager) = context.node.manager() {
-            tokio::select! {
-                () = manager.stopped() => {}
-                _ = advisories.wait_for(|version| *version == 0) => {}
-                Err(failure) = follow_manager(&context, &manager) => {
-                    tracing::error!(%failure, "cannot look for vulnerable services");
+    pub fn latest(&self) -> Arc<Exposure> {
+        self.latest.load_full()
+    }
+
+    /// Runs while this node is a manager with advisories. Without advisories, nothing wakes it.
+    pub async fn run(self: Arc<Self>, node: Arc<dyn NodeControl>) {
+        let mut advisories = self.advisories.changes();
+        while advisories.wait_for(|version| *version != 0).await.is_ok() {
+            if let Some(manager) = node.manager() {
+                tokio::select! {
+                    () = manager.stopped() => {}
+                    _ = advisories.wait_for(|version| *version == 0) => {}
+                    Err(failure) = follow_manager(&self, &manager) => {
+                        tracing::error!(%failure, "cannot look for vulnerable services");
+                    }
                 }
+                self.latest.store(Arc::default());
+                self.survey.store(Arc::default());
             }
-            context.exposure.latest.store(Arc::default());
-            context.exposure.survey.store(Arc::default());
+            sleep(DEBOUNCE).await;
         }
-        sleep(DEBOUNCE).await;
     }
 }
 
-async fn follow_manager(context: &Context, manager: &ManagerHandle) -> Result<(), Failure> {
-    let mut advisories = context.advisories.changes();
+async fn follow_manager(monitor: &Monitor, manager: &ManagerHandle) -> Result<(), Failure> {
+    let mut advisories = monitor.advisories.changes();
     let mut changes = manager.changes();
     let mut state = State::default();
     let mut refresh_at = Instant::now();
@@ -79,7 +89,7 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) -> Result<()
         let running = Running::observe(manager.local(), BTreeSet::new()).await?;
         if running != state.running || due_at <= Instant::now() {
             state.running = running;
-            due_at = match state.check(context, manager).await? {
+            due_at = match state.check(monitor, manager).await? {
                 true => refresh_at,
                 false => Instant::now() + RETRY,
             };
@@ -105,8 +115,7 @@ struct State {
 
 impl State {
     /// Publishes the result and its events. Returns whether all tasks were checked.
-    async fn check(&mut self, context: &Context, manager: &ManagerHandle) -> Result<bool, Failure> {
-        let monitor = &context.exposure;
+    async fn check(&mut self, monitor: &Monitor, manager: &ManagerHandle) -> Result<bool, Failure> {
         let survey = monitor
             .survey
             .load_full()
@@ -121,7 +130,7 @@ impl State {
             };
             image.report = match earlier.remove(&image.id) {
                 Some(known) if !is_unchecked(&known) => known,
-                _ => report(context, software).await,
+                _ => report(&monitor.advisories, software).await,
             };
             self.reports.insert(image.id.clone(), image.report.clone());
             image.report.except(&self.running.exceptions, manager.now());
@@ -129,7 +138,7 @@ impl State {
 
         monitor.survey.store(Arc::new(survey));
         monitor.latest.store(Arc::new(Exposure {
-            advisories: context.advisories.sets().await?,
+            advisories: monitor.advisories.sets().await?,
             ..summarize(&images)
         }));
 
@@ -137,7 +146,7 @@ impl State {
         for attributes in self.announced.update(&images, &self.running.idle) {
             if let Some(service) = store.service_by_name(&attributes["name"]) {
                 let id = service.id.to_string();
-                let events = context.engine.events();
+                let events = monitor.engine.events();
                 events.publish_scoped("swarm", "service", "vulnerable", &id, attributes);
             }
         }

@@ -11,7 +11,7 @@ use shoal_proto::object::{Node, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::vulnerability::Exception;
 
-use crate::swarm::services::lacks_node;
+use crate::tasks::lacks_node;
 
 /// Tasks with equal keys run the same image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

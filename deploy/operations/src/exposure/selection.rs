@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use shoal_api_types::{FoundPackage, ScannedImage};
 use shoal_engine::sbom::{Installed, Software};
 
-pub(super) struct Selection {
+pub struct Selection {
     ids: Vec<String>,
     /// Parts of names.
     packages: Vec<String>,
 }
 
 impl Selection {
-    pub(super) fn new(ids: Vec<String>, packages: &[String]) -> Self {
+    pub fn new(ids: Vec<String>, packages: &[String]) -> Self {
         let packages = packages.iter().map(|part| folded(part.trim())).collect();
         Self { ids, packages }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use shoal_api_types::ScannedImage;
 use shoal_engine::sbom::Software;
@@ -12,7 +13,7 @@ use shoal_proto::id::{NodeId, TaskId};
 
 use super::not_checked;
 use super::running::{ImageKey, PlacedTask, Running};
-use crate::{query, remote};
+use crate::remote;
 
 /// Number of tries for each question, at different nodes if possible.
 const ATTEMPTS: usize = 3;
@@ -31,7 +32,7 @@ pub(super) trait Nodes: Sync {
 impl Nodes for ManagerHandle {
     async fn ask<T: DeserializeOwned + Send>(&self, node: NodeId, path: &str) -> Result<T, String> {
         let answer = remote::fetch(self, node, path).await;
-        answer.map_err(|error| error.message().to_owned())
+        answer.map_err(|error| error.message)
     }
 }
 
@@ -176,7 +177,8 @@ async fn fetch_software(
     id: &str,
     holders: BTreeSet<NodeId>,
 ) -> Result<Arc<Software>, String> {
-    let path = format!("/images/software?image={}", query::encode(id.as_bytes()));
+    let image = utf8_percent_encode(id, NON_ALPHANUMERIC);
+    let path = format!("/images/software?image={image}");
     let mut answer = Err("no node with the image answers".to_owned());
     for node in holders.iter().cycle().take(ATTEMPTS) {
         answer = nodes.ask(*node, &path).await;

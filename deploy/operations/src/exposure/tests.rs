@@ -3,6 +3,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use shoal_api_types::Vulnerability;
 use shoal_manager_core::change::Change;
+use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::object::{Node, NodeState, Service, Task};
 use shoal_proto::task_state::TaskState;

@@ -1,7 +1,5 @@
 //! The policy for plain containers, whose images are on this node.
 
-use std::sync::Arc;
-
 use futures::{FutureExt, StreamExt, stream};
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::{Digest, ProgressStream};
@@ -11,17 +9,16 @@ use shoal_proto::error::Failure;
 use shoal_proto::spec::ImagePolicy;
 
 use super::rules::{Keys, Verdict, allows_local, allows_repository, wrong_origin};
-use super::{check_signatures, check_software};
-use crate::context::Context;
+use super::{Checker, check_signatures, check_software};
 
 /// Creates a container, if the policy allows its image and the images that it mounts.
-pub(crate) async fn create(
-    context: &Context,
+pub async fn create(
+    checker: &Checker,
     name: Option<String>,
     request: CreateRequest,
 ) -> Result<CreateResponse, Failure> {
-    let containers = context.engine.containers();
-    let policy = context.node.image_policy()?;
+    let containers = checker.engine.containers();
+    let policy = checker.node.image_policy()?;
     if !policy.is_active() {
         return containers.create(name, request).await;
     }
@@ -29,7 +26,7 @@ pub(crate) async fn create(
     let mut warnings = Vec::new();
     let mut checked = Vec::new();
     for (image, id) in containers.images_for(&request)? {
-        let verdict = Box::pin(judge(context, &policy, &id)).await?;
+        let verdict = Box::pin(judge(checker, &policy, &id)).await?;
         warnings.extend(verdict.enforce(&policy, &image)?);
         checked.push(id);
     }
@@ -41,21 +38,18 @@ pub(crate) async fn create(
 
 /// Pulls an image, and then the signatures that the policy demands. Clients send their login only with the pull, so the
 /// later check of a container could not ask a private registry.
-pub(crate) async fn pull(
-    context: Arc<Context>,
-    request: PullRequest,
-) -> Result<ProgressStream, Failure> {
+pub async fn pull(checker: Checker, request: PullRequest) -> Result<ProgressStream, Failure> {
     let name = match request.tag.as_str() {
         "" => request.name.clone(),
         digest if digest.contains(':') => format!("{}@{digest}", request.name),
         tag => format!("{}:{tag}", request.name),
     };
     let login = request.credentials.clone();
-    let messages = context.engine.registry().pull(request).await?;
+    let messages = checker.engine.registry().pull(request).await?;
 
     // The check of the container reports missing signatures.
     let signatures = async move {
-        let policy = context
+        let policy = checker
             .node
             .image_policy()
             .ok()
@@ -64,9 +58,9 @@ pub(crate) async fn pull(
         let digest = name
             .digest()
             .copied()
-            .or(context.engine.images().digest_of_tag(&name))?;
+            .or(checker.engine.images().digest_of_tag(&name))?;
         let exact = name.with_digest(digest).to_string();
-        check_signatures(&context, &Keys::of(&policy).ok()?, &exact, login)
+        check_signatures(&checker, &Keys::of(&policy).ok()?, &exact, login)
             .await
             .ok()
     };
@@ -75,24 +69,24 @@ pub(crate) async fn pull(
         .boxed())
 }
 
-async fn judge(context: &Context, policy: &ImagePolicy, id: &Digest) -> Result<Verdict, Failure> {
+async fn judge(checker: &Checker, policy: &ImagePolicy, id: &Digest) -> Result<Verdict, Failure> {
     let mut verdict = Verdict::default();
     if !policy.registries.is_empty() {
-        verdict.add(check_origin(context, policy, id));
+        verdict.add(check_origin(checker, policy, id));
     }
     if !policy.keys.is_empty() && verdict.is_open(policy) {
-        verdict.add(check_any_digest(context, &Keys::of(policy)?, id).await);
+        verdict.add(check_any_digest(checker, &Keys::of(policy)?, id).await);
     }
     if policy.max_severity.is_some() && verdict.is_open(policy) {
-        let software = context.engine.software(&id.to_string()).await;
-        check_software(context, policy, software.map(|one| vec![one]), &mut verdict).await;
+        let software = checker.engine.software(&id.to_string()).await;
+        check_software(checker, policy, software.map(|one| vec![one]), &mut verdict).await;
     }
     Ok(verdict)
 }
 
 /// Anyone can give an image a tag, so only the digests from pulls and pushes count.
-fn check_origin(context: &Context, policy: &ImagePolicy, id: &Digest) -> Result<(), String> {
-    let images = context.engine.images();
+fn check_origin(checker: &Checker, policy: &ImagePolicy, id: &Digest) -> Result<(), String> {
+    let images = checker.engine.images();
     let origins: Vec<_> = images
         .names_of(id)
         .iter()
@@ -107,10 +101,10 @@ fn check_origin(context: &Context, policy: &ImagePolicy, id: &Digest) -> Result<
     is_allowed.then_some(()).ok_or_else(|| wrong_origin(policy))
 }
 
-async fn check_any_digest(context: &Context, keys: &Keys, id: &Digest) -> Result<(), String> {
+async fn check_any_digest(checker: &Checker, keys: &Keys, id: &Digest) -> Result<(), String> {
     let mut checked = Err("it is not signed".to_owned());
-    for exact in crate::signatures::digests_of(context, &id.to_string()).await {
-        checked = check_signatures(context, keys, &exact, Credentials::default()).await;
+    for exact in checker.engine.images().digests_of(id) {
+        checked = check_signatures(checker, keys, &exact.familiar(), Credentials::default()).await;
         if checked.is_ok() {
             break;
         }

@@ -36,10 +36,10 @@ pub(super) fn wrong_origin(policy: &ImagePolicy) -> String {
 }
 
 /// The parsed [`ImagePolicy::keys`].
-pub(crate) struct Keys(Vec<Vec<PublicKey>>);
+pub struct Keys(Vec<Vec<PublicKey>>);
 
 impl Keys {
-    pub(crate) fn of(policy: &ImagePolicy) -> Result<Self, Failure> {
+    pub fn of(policy: &ImagePolicy) -> Result<Self, Failure> {
         let parse = |group: &Vec<String>| {
             let keys = group.iter().map(|key| PublicKey::from_base64(key));
             keys.collect::<Result<Vec<_>, _>>()

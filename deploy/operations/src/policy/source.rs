@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::{Credentials, Distribution, FindRequest, Located};
 use shoal_engine::sbom::Software;
+use shoal_manager::ManagerHandle;
+use shoal_manager_core::store::Store;
 use shoal_manager_core::tags::is_denied;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
@@ -14,17 +17,14 @@ use shoal_proto::platform::go_architecture;
 use shoal_proto::spec::ImagePolicy;
 
 use super::rules::{allows_local, allows_repository, wrong_origin};
-use crate::context::Context;
-use crate::swarm::access::Cluster;
-use crate::tags;
-use crate::{remote, software};
+use crate::{remote, tags};
 
 /// Number of requests for the software of an image. A manager goes on reading a large one after a timeout.
 const ATTEMPTS: usize = 6;
 
 pub(super) struct Source<'a> {
-    context: &'a Context,
-    cluster: &'a Cluster,
+    engine: &'a Engine,
+    manager: &'a ManagerHandle,
     /// The name with its digest.
     image: &'a str,
     reference: Reference,
@@ -35,17 +35,17 @@ pub(super) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) async fn of(
-        context: &'a Context,
-        cluster: &'a Cluster,
+        engine: &'a Engine,
+        manager: &'a ManagerHandle,
         image: &'a str,
         login: Credentials,
     ) -> Result<Self, Failure> {
         let reference = Reference::parse(image)
             .map_err(|error| Failure::invalid(format!("{image:?}: {error}")))?;
-        let mut answers = cluster.manager().find_tag(image).await.answers.into_iter();
+        let mut answers = manager.find_tag(image).await.answers.into_iter();
         Ok(Self {
-            context,
-            cluster,
+            engine,
+            manager,
             image,
             reference,
             login,
@@ -67,7 +67,7 @@ impl<'a> Source<'a> {
     }
 
     async fn ask_registry(&self) -> Result<Distribution, Failure> {
-        let found = tags::ask(self.context, self.image, self.login.clone()).await;
+        let found = tags::ask(self.engine, self.image, self.login.clone()).await;
         found.map_err(|mut failure| {
             if is_denied(&failure) {
                 failure.message.push_str(" (use --with-registry-auth)");
@@ -83,38 +83,31 @@ impl<'a> Source<'a> {
         }
 
         let listed = self.ask_registry().await?.platforms;
+        let store = self.manager.local();
         let mut lists = Vec::new();
-        for platform in runnable(listed, &self.architectures()) {
+        for platform in runnable(listed, &architectures(&store)) {
             lists.push(self.software_in_registry(platform).await?);
         }
         Ok(lists)
     }
 
-    fn architectures(&self) -> BTreeSet<&str> {
-        let nodes = self.cluster.nodes();
-        let descriptions = nodes.filter_map(|node| node.description.as_ref());
-        descriptions
-            .map(|one| go_architecture(&one.platform.architecture))
-            .collect()
-    }
-
     async fn software_on(&self, owner: NodeId) -> Result<Vec<Arc<Software>>, Failure> {
-        if self.cluster.local_node() == Some(owner) {
-            return software::of_platforms(self.context, self.image).await;
+        if self.manager.node_id() == owner {
+            return software_of_platforms(self.engine, self.image).await;
         }
 
         let path = format!("/images/platforms/software?image={}", self.reference);
-        let fetch = || remote::fetch(self.cluster.manager(), owner, &path);
+        let fetch = || remote::fetch(self.manager, owner, &path);
         for _ in 1..ATTEMPTS {
             if let Ok(lists) = fetch().await {
                 return Ok(lists);
             }
         }
-        Ok(fetch().await?)
+        fetch().await
     }
 
     async fn software_in_registry(&self, platform: Platform) -> Result<Arc<Software>, Failure> {
-        let engine = &self.context.engine;
+        let engine = self.engine;
         let request = FindRequest {
             name: self.image.to_owned(),
             platform: platform.clone(),
@@ -128,6 +121,27 @@ impl<'a> Source<'a> {
             Located::Remote(image) => engine.software_of_layers(image.fetch(&|_| {}).await?).await,
         }
     }
+}
+
+/// Returns the software for each platform of an image that was built or loaded on this node.
+pub async fn software_of_platforms(
+    engine: &Engine,
+    image: &str,
+) -> Result<Vec<Arc<Software>>, Failure> {
+    let mut lists = Vec::new();
+    for platform in engine.registry().describe_own(image).await?.platforms {
+        let id = engine.images().resolve_for(image, &platform)?.id;
+        lists.push(engine.software(&id.to_string()).await?);
+    }
+    Ok(lists)
+}
+
+fn architectures(store: &Store) -> BTreeSet<&str> {
+    let nodes = store.nodes();
+    let descriptions = nodes.filter_map(|node| node.description.as_ref());
+    descriptions
+        .map(|one| go_architecture(&one.platform.architecture))
+        .collect()
 }
 
 /// Returns the platforms of an image that nodes may choose. The result is never empty, so no image passes unread.

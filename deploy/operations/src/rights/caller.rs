@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use shoal_proto::error::Failure;
 use shoal_proto::object::{User, UserRole, UserSpec};
 
 use super::ownership::Refusal;
-use crate::error::ApiError;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub enum Caller {
     /// A process on this node. `uid` is `None` if the kernel has not reported it.
     Socket {
         uid: Option<u32>,
@@ -26,7 +26,7 @@ pub(crate) enum Caller {
 
 impl Caller {
     /// Returns the name for `whoami` and the audit. Only the names of users have no colon.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         match self {
             Self::Socket { uid: Some(uid) } => format!("unix:{uid}"),
             Self::Socket { uid: None } => "unix:unknown".to_owned(),
@@ -37,18 +37,18 @@ impl Caller {
         }
     }
 
-    pub(crate) fn role(&self) -> UserRole {
+    pub fn role(&self) -> UserRole {
         self.limits().map_or(UserRole::Admin, |user| user.role)
     }
 
     /// Refuses an option that reaches the host without a change of the store, such as a privileged exec.
-    pub(crate) fn require_admin(&self, option: &str) -> Result<(), ApiError> {
+    pub fn require_admin(&self, option: &str) -> Result<(), Failure> {
         self.limits()
             .map_or(Ok(()), |user| Err(Refusal::for_admins(option).of(user)))
     }
 
     /// Returns the role and the stacks of a viewer or a deployer; `None` for a caller with all rights.
-    pub(crate) fn limits(&self) -> Option<&UserSpec> {
+    pub fn limits(&self) -> Option<&UserSpec> {
         match self {
             Self::User(user) => Some(&user.spec).filter(|user| user.role != UserRole::Admin),
             Self::Socket { .. } | Self::Tcp | Self::Operator { .. } | Self::Manager => None,

@@ -8,6 +8,7 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager_core::revision;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, StackRequest};
+use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::UserRole;
 use shoal_proto::rollout::Steering;
@@ -16,7 +17,6 @@ use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec
 use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
 use super::{Caller, ports};
-use crate::error::ApiError;
 
 /// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
 /// checked revision, because the leader might choose another one.
@@ -24,28 +24,16 @@ pub(crate) fn check_change(
     caller: &Caller,
     store: &Store,
     request: &mut ControlRequest,
-) -> Result<(), ApiError> {
+) -> Result<(), Failure> {
     let Some(user) = caller.limits() else {
         return Ok(());
     };
     change(Deployer { user, store }, request).map_err(|refusal| refusal.of(user))
 }
 
-/// Checks a deployment before its plan, which would tell whether a guess matches the secret of another stack.
-pub(crate) fn check_stack(
-    caller: &Caller,
-    store: &Store,
-    request: &StackRequest,
-) -> Result<(), ApiError> {
-    let Some(user) = caller.limits() else {
-        return Ok(());
-    };
-    deployment(Deployer { user, store }, request).map_err(|refusal| refusal.of(user))
-}
-
 /// Returns whether a new spec may take the registry login of a `known` one. A deployer could otherwise send an admin's
 /// password to any server, or read all images of that admin.
-pub(crate) fn inherits_login(caller: &Caller, spec: &ServiceSpec, known: &ServiceSpec) -> bool {
+pub fn inherits_login(caller: &Caller, spec: &ServiceSpec, known: &ServiceSpec) -> bool {
     caller.limits().is_none() || repository_of(spec) == repository_of(known)
 }
 

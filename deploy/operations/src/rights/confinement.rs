@@ -19,7 +19,7 @@ const RESERVED_LABELS: [&str; 2] = ["com.docker.swarm.", "com.docker.compose."];
 
 /// Fails unless the deployer may enter the task. The task's own spec counts, because it may be older than that of
 /// its service.
-pub(super) fn check_entry(deployer: Deployer<'_>, task: &Task) -> Verdict {
+pub fn check_entry(deployer: Deployer<'_>, task: &Task) -> Verdict {
     let (scope, _) = deployer.service(task.service_id)?;
     check_task(scope, &task.service_name, &task.spec, None)
         .map_err(|refusal| refusal.about("the task has access beyond its stack"))

@@ -5,24 +5,23 @@
 use std::sync::Arc;
 
 use shoal_manager_core::store::Store;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
 use shoal_proto::object::{Service, UserRole, UserSpec};
 use shoal_proto::spec::{Labels, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
-use crate::error::ApiError;
-
 /// Label of a network, secret or config with the stacks that may use it, separated by commas, or `*` for all.
-pub(super) const SHARED_LABEL: &str = "shoal.shared-with";
+pub const SHARED_LABEL: &str = "shoal.shared-with";
 
 /// The reason why a user may not do something, as text for that user.
 #[derive(Debug)]
-pub(super) struct Refusal(pub String);
+pub struct Refusal(pub String);
 
-pub(super) type Verdict<T = ()> = Result<T, Refusal>;
+pub type Verdict<T = ()> = Result<T, Refusal>;
 
 impl Refusal {
-    pub(super) fn needs(role: UserRole) -> Self {
+    pub fn needs(role: UserRole) -> Self {
         Self(format!("this request needs the role {}", role.as_str()))
     }
 
@@ -38,12 +37,10 @@ impl Refusal {
         Self(format!("{subject}: {}", self.0))
     }
 
-    pub(super) fn of(self, user: &UserSpec) -> ApiError {
+    pub fn of(self, user: &UserSpec) -> Failure {
         let role = user.role.as_str();
-        ApiError::forbidden(format!(
-            "permission denied for {role} {}: {}",
-            user.name, self.0
-        ))
+        let message = format!("permission denied for {role} {}: {}", user.name, self.0);
+        Failure::new(ErrorKind::PermissionDenied, message)
     }
 }
 
@@ -53,22 +50,22 @@ pub(super) fn refuse_any(options: &[(&str, bool)]) -> Verdict {
     used.map_or(Ok(()), |(option, _)| Err(Refusal::for_admins(option)))
 }
 
-pub(super) fn stack_of(labels: &Labels) -> Option<&str> {
+pub fn stack_of(labels: &Labels) -> Option<&str> {
     labels.get(NAMESPACE_LABEL).map(String::as_str)
 }
 
-pub(super) fn deploys(user: &UserSpec, stack: &str) -> bool {
+pub fn deploys(user: &UserSpec, stack: &str) -> bool {
     user.role == UserRole::Deployer && user.stacks.contains(stack)
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Deployer<'a> {
+pub struct Deployer<'a> {
     pub user: &'a UserSpec,
     pub store: &'a Store,
 }
 
 impl<'a> Deployer<'a> {
-    pub(super) fn stack(self, stack: &'a str) -> Verdict<Scope<'a>> {
+    pub fn stack(self, stack: &'a str) -> Verdict<Scope<'a>> {
         if deploys(self.user, stack) {
             return Ok(Scope {
                 stack,
@@ -88,7 +85,7 @@ impl<'a> Deployer<'a> {
         self.stack(stack_of(labels).ok_or_else(outside)?)
     }
 
-    pub(super) fn service(self, id: ServiceId) -> Verdict<(Scope<'a>, &'a Arc<Service>)> {
+    pub fn service(self, id: ServiceId) -> Verdict<(Scope<'a>, &'a Arc<Service>)> {
         let service = self
             .store
             .service(id)
@@ -96,7 +93,7 @@ impl<'a> Deployer<'a> {
         Ok((self.member(&service.spec.labels)?, service))
     }
 
-    pub(super) fn network(self, id: NetworkId) -> Verdict {
+    pub fn network(self, id: NetworkId) -> Verdict {
         let network = self
             .store
             .network(id)
@@ -104,7 +101,7 @@ impl<'a> Deployer<'a> {
         self.member(&network.spec.labels).map(drop)
     }
 
-    pub(super) fn secret(self, id: SecretId) -> Verdict<(Scope<'a>, &'a Labels)> {
+    pub fn secret(self, id: SecretId) -> Verdict<(Scope<'a>, &'a Labels)> {
         let secret = self
             .store
             .secret(id)
@@ -112,7 +109,7 @@ impl<'a> Deployer<'a> {
         Ok((self.member(&secret.spec.labels)?, &secret.spec.labels))
     }
 
-    pub(super) fn config(self, id: ConfigId) -> Verdict<(Scope<'a>, &'a Labels)> {
+    pub fn config(self, id: ConfigId) -> Verdict<(Scope<'a>, &'a Labels)> {
         let config = self
             .store
             .config(id)
@@ -123,7 +120,7 @@ impl<'a> Deployer<'a> {
 
 /// One stack of a deployer. Two stacks of one deployer stay apart, because each may have further deployers.
 #[derive(Clone, Copy)]
-pub(super) struct Scope<'a> {
+pub struct Scope<'a> {
     pub stack: &'a str,
     pub store: &'a Store,
 }

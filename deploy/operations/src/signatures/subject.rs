@@ -1,17 +1,19 @@
 //! Decides which digest a user means with the name of an image.
 
+use shoal_engine::Engine;
 use shoal_engine::image::Digest;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::Credentials;
 use shoal_manager_core::tags::Question;
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 
-use crate::context::Context;
 use crate::tags::{Found, look_up, tag_name};
 
 /// Returns the name with the digest that a service would get. Fails if the user could mean another image.
 pub(super) async fn resolve(
-    context: &Context,
+    engine: &Engine,
+    node: &dyn NodeControl,
     image: &str,
     login: Credentials,
 ) -> Result<Reference, Failure> {
@@ -20,17 +22,17 @@ pub(super) async fn resolve(
         return Ok(name);
     }
 
-    let images = context.engine.images();
+    let images = engine.images();
     let local = if images.id_of(&name.to_string()).is_ok() {
-        Some(on_this_node(context, &name).await?)
+        Some(on_this_node(engine, &name).await?)
     } else if images.id_of(image).is_ok() {
         let text = format!("{image} is the ID of an image: use NAME:TAG or NAME@DIGEST");
         return Err(Failure::invalid(text));
     } else {
-        on_a_manager(context, &name).await?
+        on_a_manager(node, &name).await?
     };
 
-    let found = match look_up(context, image, login, false).await {
+    let found = match look_up(engine, node, image, login, false).await {
         Err(_) if local.is_some() => Found::WithoutDigest,
         found => found?,
     };
@@ -47,8 +49,7 @@ pub(super) async fn resolve(
     Ok(name.with_digest(deployed.or(local).ok_or_else(missing)?))
 }
 
-async fn on_this_node(context: &Context, tag: &Reference) -> Result<Digest, Failure> {
-    let engine = &context.engine;
+async fn on_this_node(engine: &Engine, tag: &Reference) -> Result<Digest, Failure> {
     match engine.registry().describe_own(&tag.to_string()).await {
         Ok(packed) => Ok(packed.descriptor.digest),
         // The node may have dropped the packed layers of a pulled image.
@@ -57,8 +58,8 @@ async fn on_this_node(context: &Context, tag: &Reference) -> Result<Digest, Fail
 }
 
 /// Returns the digest of the image that another manager has built or loaded under a tag.
-async fn on_a_manager(context: &Context, tag: &Reference) -> Result<Option<Digest>, Failure> {
-    let Some(manager) = context.node.manager() else {
+async fn on_a_manager(node: &dyn NodeControl, tag: &Reference) -> Result<Option<Digest>, Failure> {
+    let Some(manager) = node.manager() else {
         return Ok(None);
     };
     let search = manager.find_tag(&tag.to_string()).await;

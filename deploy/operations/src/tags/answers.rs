@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 const LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub enum Answer {
     /// The cluster has resolved the tag.
     Cluster(Question, Box<Resolution>),
     /// A registry has resolved the tag, or the user has named the digest.
@@ -32,7 +32,7 @@ impl Answer {
 
 /// The answers that no request has used yet, each with its time, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Answers(Mutex<Vec<(Answer, Timestamp)>>);
+pub struct Answers(Mutex<Vec<(Answer, Timestamp)>>);
 
 impl Answers {
     fn recent(&self, now: Timestamp) -> MutexGuard<'_, Vec<(Answer, Timestamp)>> {
@@ -42,7 +42,7 @@ impl Answers {
     }
 
     /// Adds an answer. It replaces the answers of the other kind for the same tag and digest.
-    pub(crate) fn note(&self, answer: Answer, now: Timestamp) {
+    pub fn note(&self, answer: Answer, now: Timestamp) {
         let mut all = self.recent(now);
         let (tag, digest) = answer.tag_and_digest();
         all.retain(|(old, _)| {

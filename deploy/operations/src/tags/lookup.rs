@@ -5,23 +5,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::{Credentials, Distribution};
 use shoal_manager_core::tags::{Question, Resolution, TagSearch, exchanges_images, is_denied};
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::image::{ImageDescriptor, ImagePlatform};
 use shoal_proto::object::Service;
 
 use super::{Answer, tag_name};
-use crate::context::Context;
 
 /// Time that a registry and its mirrors have for an answer. A deployment waits so long for each service.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of stored logins that are tried. Registries lock accounts after many wrong passwords.
 const MAX_LOGINS: usize = 4;
 
-pub(crate) enum Found {
+pub enum Found {
     Registry(Box<Distribution>),
     Cluster(Question, Box<Resolution>),
     /// The image is in no registry, and the nodes run it by its tag.
@@ -29,7 +30,7 @@ pub(crate) enum Found {
 }
 
 impl Found {
-    pub(crate) fn image(&self) -> ImageDescriptor {
+    pub fn image(&self) -> ImageDescriptor {
         match self {
             Self::Registry(found) => descriptor(found),
             Self::Cluster(_, found) => found.image.clone(),
@@ -38,7 +39,7 @@ impl Found {
     }
 
     /// Returns the answer with which a service settles the digest of the image `name`.
-    pub(crate) fn answer(&self, name: &str) -> Option<Answer> {
+    pub fn answer(&self, name: &str) -> Option<Answer> {
         match self {
             Self::Registry(found) => Some(Answer::Fixed {
                 tag: tag_name(&Reference::parse(name).ok()?.for_lookup()),
@@ -68,14 +69,15 @@ fn descriptor(found: &Distribution) -> ImageDescriptor {
 
 /// Returns the image of the name's registry, or else that of the cluster. `is_built` tells that the image was built
 /// on this node for the service, so that an image of the same name in a registry does not count.
-pub(crate) async fn look_up(
-    context: &Context,
+pub async fn look_up(
+    engine: &Engine,
+    node: &dyn NodeControl,
     name: &str,
     login: Credentials,
     is_built: bool,
 ) -> Result<Found, Failure> {
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
-    let images = context.engine.images();
+    let images = engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
     let no_login = Credentials {
         serveraddress: login.serveraddress.clone(),
@@ -85,8 +87,7 @@ pub(crate) async fn look_up(
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
     let is_plain = |name: &Reference| tag_name(name).is_plain();
     let plain = reference.as_ref().filter(|name| is_plain(name));
-    let exchanging = context
-        .node
+    let exchanging = node
         .manager()
         .filter(|manager| exchanges_images(&manager.local()));
     let search = match (plain, exchanging) {
@@ -98,15 +99,15 @@ pub(crate) async fn look_up(
     let refusal = if is_hidden {
         None
     } else {
-        let mut found = ask(context, name, login).await;
+        let mut found = ask(engine, name, login).await;
         let needs_login = is_anonymous && found.as_ref().is_err_and(is_denied);
         let without_login = reference.iter().filter(|_| needs_login);
-        for login in Vec::from_iter(without_login.flat_map(|name| stored_logins(context, name))) {
+        for login in Vec::from_iter(without_login.flat_map(|name| stored_logins(node, name))) {
             if !found.as_ref().is_err_and(is_denied) {
                 break;
             }
             is_anonymous = false;
-            found = ask(context, name, login).await;
+            found = ask(engine, name, login).await;
         }
         match found {
             Ok(found) => return Ok(Found::Registry(Box::new(found))),
@@ -117,7 +118,7 @@ pub(crate) async fn look_up(
     // An image that was built or loaded on a manager is in no registry, but the other nodes can load it
     // from there.
     if let Some(reference) = &reference
-        && let Some(manager) = context.node.manager()
+        && let Some(manager) = node.manager()
     {
         let question = Question {
             tag: tag_name(reference),
@@ -135,12 +136,8 @@ pub(crate) async fn look_up(
     }
 }
 
-pub(crate) async fn ask(
-    context: &Context,
-    name: &str,
-    login: Credentials,
-) -> Result<Distribution, Failure> {
-    let registry = context.engine.registry();
+pub async fn ask(engine: &Engine, name: &str, login: Credentials) -> Result<Distribution, Failure> {
+    let registry = engine.registry();
     let answer = tokio::time::timeout(REGISTRY_TIMEOUT, registry.distribution(name, login)).await;
     answer.unwrap_or_else(|_| {
         let message =
@@ -151,8 +148,8 @@ pub(crate) async fn ask(
 
 /// Returns the different logins of the services with an image of this repository, the newest first. An update without
 /// `--with-registry-auth` keeps its service's login, so it must also find the new image. The client names no service.
-fn stored_logins(context: &Context, name: &Reference) -> Vec<Credentials> {
-    let Some(store) = context.node.manager().map(|manager| manager.local()) else {
+fn stored_logins(node: &dyn NodeControl, name: &Reference) -> Vec<Credentials> {
+    let Some(store) = node.manager().map(|manager| manager.local()) else {
         return Vec::new();
     };
     let has_login = |service: &&Arc<Service>| {

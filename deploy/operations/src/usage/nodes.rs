@@ -1,41 +1,37 @@
 //! The use of nodes beside their reservations, for `node stats`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_api_types::NodeUsage;
+use shoal_engine::Engine;
+use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
+use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use tokio::time::Instant;
 
-use crate::context::Context;
-use crate::error::ApiError;
 use crate::remote;
-use crate::request::Request;
-use crate::response::{Response, json};
-use crate::swarm::access::Cluster;
-use crate::swarm::find;
 
 /// Time over which the use of the processors is measured.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The answer of a node.
 #[derive(Debug, Serialize, Deserialize)]
-struct Measured {
+pub struct Measured {
     cpus: f64,
     memory_bytes: u64,
     disk_bytes: u64,
     disk_size_bytes: u64,
 }
 
-pub(crate) async fn measure(context: Arc<Context>, _: Request) -> Result<Response, ApiError> {
-    let before = context.engine.host_usage().await?;
+pub async fn measure(engine: &Engine) -> Result<Measured, Failure> {
+    let before = engine.host_usage().await?;
     let began = Instant::now();
     tokio::time::sleep(PERIOD).await;
-    let after = context.engine.host_usage().await?;
+    let after = engine.host_usage().await?;
 
-    json(&Measured {
+    Ok(Measured {
         cpus: after
             .cpu
             .saturating_sub(before.cpu)
@@ -46,24 +42,14 @@ pub(crate) async fn measure(context: Arc<Context>, _: Request) -> Result<Respons
     })
 }
 
-pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let cluster = Cluster::open(&context).await?;
-    let node = find::node(&cluster, request.id())?.id;
-    let answer = remote::fetch(cluster.manager(), node, "/usage").await;
-    json(&shown(&cluster, node, answer))
+/// Asks the nodes. The answers are sorted by node.
+pub async fn collect(manager: &ManagerHandle, store: &Store, nodes: Vec<NodeId>) -> Vec<NodeUsage> {
+    let answers = remote::from_each(manager, nodes, "/usage").await;
+    let row = |(node, answer)| shown(store, node, answer);
+    answers.into_iter().map(row).collect()
 }
 
-pub(crate) async fn list(context: Arc<Context>, _: Request) -> Result<Response, ApiError> {
-    let cluster = Cluster::open(&context).await?;
-    let nodes = cluster.nodes().map(|node| node.id).collect();
-    let answers = remote::from_each(cluster.manager(), nodes, "/usage").await;
-    let rows = answers
-        .into_iter()
-        .map(|(node, answer)| shown(&cluster, node, answer));
-    json(&rows.collect::<Vec<_>>())
-}
-
-fn shown(store: &Store, id: NodeId, answer: Result<Measured, ApiError>) -> NodeUsage {
+fn shown(store: &Store, id: NodeId, answer: Result<Measured, Failure>) -> NodeUsage {
     let mut usage = NodeUsage {
         id: id.to_string(),
         hostname: store.node_name(id),
@@ -87,7 +73,7 @@ fn shown(store: &Store, id: NodeId, answer: Result<Measured, ApiError>) -> NodeU
             usage.disk_bytes.used = Some(measured.disk_bytes.cast_signed());
             usage.disk_bytes.total = measured.disk_size_bytes.cast_signed();
         }
-        Err(error) => usage.error = error.message().to_owned(),
+        Err(error) => usage.error = error.message,
     }
     usage
 }

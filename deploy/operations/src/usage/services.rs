@@ -3,74 +3,69 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_api_types::{ServiceUsage, UsagePoint};
+use shoal_engine::Engine;
+use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::time::Timestamp;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::history::{INTERVAL, POINTS, add};
-use crate::context::Context;
-use crate::error::ApiError;
-use crate::remote::{self, target};
-use crate::request::Request;
-use crate::response::{Response, json};
-use crate::swarm::access::Cluster;
-use crate::swarm::find;
+use super::history::{History, INTERVAL, POINTS, add};
+use crate::remote;
+use crate::tasks::is_live;
 
 /// The store forgets the tasks that scaling removes, but their nodes have the history. So a cluster up to this size
 /// asks all its nodes.
 const ALL_NODES_UP_TO: usize = 64;
 
-/// Samples the tasks of this node. Never returns.
-pub(crate) async fn record(context: Arc<Context>) {
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = Instant::now();
-    loop {
-        ticks.tick().await;
-        let tasks = context.engine.task_usage().await;
-        let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-        context.usage.lock().record(&tasks, elapsed);
+#[derive(Default)]
+pub struct Recorder(Mutex<History>);
+
+impl Recorder {
+    /// Samples the tasks of this node. Never returns.
+    pub async fn run(self: Arc<Self>, engine: Engine) {
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last = Instant::now();
+        loop {
+            ticks.tick().await;
+            let tasks = engine.task_usage().await;
+            let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
+            self.0.lock().record(&tasks, elapsed);
+        }
+    }
+
+    /// Returns this node's share: points without times, the newest first.
+    pub fn share(&self, service: ServiceId) -> Vec<UsagePoint> {
+        self.0.lock().of(service)
     }
 }
 
-/// Answers a manager with this node's share.
-pub(crate) async fn recall(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let service = request
-        .id()
-        .parse()
-        .map_err(|_| ApiError::invalid("invalid service id"))?;
-    json(&context.usage.lock().of(service))
-}
-
-pub(crate) async fn collect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let cluster = Cluster::open(&context).await?;
-    let service = find::service(&cluster, request.id())?.id;
+pub async fn collect(manager: &ManagerHandle, store: &Store, service: ServiceId) -> ServiceUsage {
     let path = format!("/services/{service}/usage");
     let has_tasks = |node| {
-        cluster
+        store
             .tasks_of_service_on(service, node)
-            .any(|task| target::is_live(&cluster, task))
+            .any(|task| is_live(store, task))
     };
 
     let mut shares = Vec::new();
     let mut warnings = Vec::new();
-    for (node, answer) in
-        remote::from_each(cluster.manager(), nodes_to_ask(&cluster, service), &path).await
-    {
+    for (node, answer) in remote::from_each(manager, nodes_to_ask(store, service), &path).await {
         match answer {
             Ok(share) => shares.push(share),
-            Err(error) if has_tasks(node) => warnings.push(error.message().to_owned()),
+            Err(error) if has_tasks(node) => warnings.push(error.message),
             Err(_) => {}
         }
     }
 
-    json(&ServiceUsage {
+    ServiceUsage {
         interval_seconds: INTERVAL.as_secs(),
-        points: sum(&shares, cluster.manager().now()),
+        points: sum(&shares, manager.now()),
         warnings,
-    })
+    }
 }
 
 fn nodes_to_ask(store: &Store, service: ServiceId) -> Vec<NodeId> {

@@ -6,24 +6,22 @@ use std::sync::Arc;
 use futures::future::join_all;
 use serde_json::Value;
 use shoal_api_types::{ClusterStats, TaskStats};
+use shoal_engine::Engine;
+use shoal_engine::model::Stats;
+use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 
-use crate::context::Context;
-use crate::error::ApiError;
-use crate::remote::{self, target};
-use crate::request::Request;
-use crate::response::{Response, json};
-use crate::swarm::access::Cluster;
+use crate::remote;
+use crate::tasks::{self, is_live};
 
-/// Answers a manager with the stats of the running tasks: those of each `service`, or all without the parameter.
-pub(crate) async fn measure(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let services = request.query.all("service");
-    let mut tasks = context.engine.running_tasks();
+/// Returns the stats of this node's tasks by their ids: those of the services, or all if the list is empty.
+pub async fn measure(engine: &Engine, services: &[String]) -> BTreeMap<String, Stats> {
+    let mut tasks = engine.running_tasks();
     tasks.retain(|task| services.is_empty() || services.contains(&task.service.to_string()));
 
-    let containers = context.engine.containers();
+    let containers = engine.containers();
     let samples = join_all(
         tasks
             .iter()
@@ -35,31 +33,32 @@ pub(crate) async fn measure(context: Arc<Context>, request: Request) -> Result<R
         .iter()
         .zip(samples)
         .filter_map(|(task, stats)| Some((task.task.to_string(), stats.ok()?)));
-    json(&measured.collect::<BTreeMap<_, _>>())
+    measured.collect()
 }
 
-pub(crate) async fn collect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
-    let cluster = Cluster::open(&context).await?;
-    let targets = request.query.all("target");
-    let wants_all = request.query.flag("all");
-    let tasks = selected(&cluster, &targets, wants_all)?;
-    let live = tasks
-        .values()
-        .filter(|task| target::is_live(&cluster, task));
+/// Asks the nodes of the tasks. With `wants_all`, tasks without stats are listed, too.
+pub async fn collect(
+    manager: &ManagerHandle,
+    store: &Store,
+    tasks: BTreeMap<TaskId, &Arc<Task>>,
+    is_whole_cluster: bool,
+    wants_all: bool,
+) -> ClusterStats {
+    let live = tasks.values().filter(|task| is_live(store, task));
     let nodes: BTreeSet<_> = live.filter_map(|task| task.node_id).collect();
 
     let mut path = "/stats?".to_owned();
-    if !targets.is_empty() {
+    if !is_whole_cluster {
         let services: BTreeSet<_> = tasks.values().map(|task| task.service_id).collect();
         path.extend(services.iter().map(|id| format!("service={id}&")));
     }
 
     let mut shown = ClusterStats::default();
     let mut measured = BTreeMap::<_, BTreeMap<String, Value>>::new();
-    for (node, answer) in remote::from_each(cluster.manager(), Vec::from_iter(nodes), &path).await {
+    for (node, answer) in remote::from_each(manager, Vec::from_iter(nodes), &path).await {
         match answer {
             Ok(stats) => drop(measured.insert(node, stats)),
-            Err(error) => shown.warnings.push(error.message().to_owned()),
+            Err(error) => shown.warnings.push(error.message),
         }
     }
 
@@ -68,26 +67,9 @@ pub(crate) async fn collect(context: Arc<Context>, request: Request) -> Result<R
             .node_id
             .and_then(|node| measured.get_mut(&node)?.remove(&task.id.to_string()));
         if let Some(stats) = stats.or(wants_all.then_some(Value::Null)) {
-            let task = target::shown(&cluster, task);
+            let task = tasks::shown(store, task);
             shown.tasks.push(TaskStats { task, stats });
         }
     }
-    json(&shown)
-}
-
-/// Without targets, returns the tasks of all services.
-fn selected<'a>(
-    store: &'a Store,
-    targets: &[String],
-    wants_all: bool,
-) -> Result<BTreeMap<TaskId, &'a Arc<Task>>, ApiError> {
-    let admits = |task: &Task| wants_all || target::is_live(store, task);
-    let mut tasks = Vec::new();
-    if targets.is_empty() {
-        tasks.extend(store.tasks().filter(|task| admits(task)));
-    }
-    for text in targets {
-        tasks.extend(target::all(store, text, admits)?);
-    }
-    Ok(tasks.into_iter().map(|task| (task.id, task)).collect())
+    shown
 }

@@ -1,7 +1,7 @@
 //! The metrics of known vulnerabilities, which a leader with advisories reports.
 
-use shoal_api::Exposure;
 use shoal_manager_core::store::Store;
+use shoal_operations::exposure::Exposure;
 use shoal_proto::time::Timestamp;
 
 use super::cluster::{labels, labels_with};

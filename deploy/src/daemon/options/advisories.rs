@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use shoal_api::{AdvisoryOptions, Ecosystem};
 use shoal_engine::builder::cache::filter::parse_age;
+use shoal_operations::advisories::{AdvisoryOptions, Ecosystem};
 
 use super::settings::Reader;
 

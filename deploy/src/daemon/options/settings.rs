@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use ipnet::IpNet;
 use serde_json::{Map, Value};
-use shoal_api::AdvisoryOptions;
 use shoal_engine::EngineOptions;
 use shoal_engine::builder::cache::collect::CacheRules;
 use shoal_engine::builder::history::HistoryLimits;
@@ -21,6 +20,7 @@ use shoal_engine::options::{
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
+use shoal_operations::advisories::AdvisoryOptions;
 
 use super::backups::BackupOptions;
 use super::host::{self, Guard, Listen};

@@ -79,7 +79,7 @@ pub(crate) fn cluster_spec(
         tracing::warn!("{warning}");
     }
     let converted = converted.with_extensions()?;
-    crate::policy::Keys::of(&converted.image_policy)?;
+    shoal_operations::policy::Keys::of(&converted.image_policy)?;
     Ok(converted)
 }
 

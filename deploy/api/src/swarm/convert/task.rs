@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_operations::tasks::volume_names;
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::{Network, Task};
 use shoal_proto::spec::{
@@ -355,12 +356,6 @@ pub(crate) fn task<'a>(
         volume_affinity: None,
         data_left_on: task.data_left_on.as_deref().map(str::to_owned),
     }
-}
-
-/// Returns the names of a task's local volumes, as its spec has them.
-pub(crate) fn volume_names(task: &Task) -> String {
-    let volumes = task.spec.container.local_volumes();
-    Vec::from_iter(volumes.map(|mount| mount.source.as_str())).join(", ")
 }
 
 /// The error is the only text of a task that the stock CLI shows, so it also tells of data that was left behind.

@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::delay::Delay;
-use super::origins::Origins;
 use super::reading::Reading;
 use super::tail::Tail;
 use super::{Render, Source};
+use crate::log_origins::Origins;
 use crate::stdcopy::{self, Channel};
 
 /// Longest pause between two checks for new tasks of a followed service.

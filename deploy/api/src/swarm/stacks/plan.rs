@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use shoal_manager_core::control::stack::Preview;
 use shoal_manager_core::stack::Action;
 use shoal_manager_core::store::Store;
+use shoal_operations::admission::IMAGE_LABEL;
 use shoal_proto::spec::ServiceSpec;
 
 use crate::swarm::convert;
@@ -62,7 +63,7 @@ fn changed_fields(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     }
 
     // This label only repeats the image.
-    fields.remove(&format!("Labels.{}", super::images::IMAGE_LABEL));
+    fields.remove(&format!("Labels.{IMAGE_LABEL}"));
     // The API's form of a spec has no login.
     if old.task.container.registry_auth != new.task.container.registry_auth {
         fields.insert("RegistryAuth".to_owned());

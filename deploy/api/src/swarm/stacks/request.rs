@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use shoal_manager_core::store::Store;
-use shoal_proto::control::StackRequest;
+use shoal_operations::admission::{Admitted, Digests, Lookup, prepare_image};
+use shoal_operations::rights::{Caller, inherits_login};
+use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
 use shoal_proto::spec::{NetworkSpec, ServiceSpec};
 use shoal_proto::stack::{Condition, Dependency, StackService};
 
-use super::images::{self, Lookup};
-use crate::access::{Caller, check_stack, inherits_login};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -45,27 +45,26 @@ impl Resolve for Names<'_> {
     }
 }
 
-/// Returns the request for the leader, and the warnings about its images.
-pub(super) async fn read(
+/// Reads a deployment and admits it.
+pub(super) async fn read<'a>(
     context: &Context,
-    cluster: &Cluster,
-    request: &mut Request,
-) -> Result<(StackRequest, Vec<String>), ApiError> {
+    cluster: &'a Cluster,
+    request: &'a mut Request,
+) -> Result<Admitted<'a>, ApiError> {
     let body = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
-    let (mut wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
-    check_stack(&request.caller, &cluster.manager().local(), &wanted)?;
+    let (wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
+    let own_networks = wanted.networks.clone();
 
-    let warnings = Box::pin(images::resolve(
-        context,
-        cluster,
-        &mut wanted.services,
-        &lookups,
-    ))
-    .await?;
-    for network in wanted.networks.values() {
+    let change = ControlRequest::DeployStack(Box::new(wanted));
+    let digests = Digests {
+        lookups,
+        ..Digests::default()
+    };
+    let admitted = cluster.admit(&request.caller, change, digests).await?;
+    for network in own_networks.values() {
         networks::await_removal(cluster, network).await;
     }
-    Ok((wanted, warnings))
+    Ok(admitted)
 }
 
 /// Returns the request, and for each of its services the lookup that its image still needs.
@@ -112,7 +111,7 @@ fn stack(
             service(context, &names, given).map_err(|error| error.about(&subject))?;
         let with_login = known.filter(|known| inherits_login(caller, &converted.spec, known));
         services::add_credentials(&mut converted.spec, &given.registry_auth, with_login);
-        lookups.push(images::prepare(
+        lookups.push(prepare_image(
             &mut converted.spec,
             known,
             given,

@@ -7,6 +7,7 @@ use shoal_manager_core::change::Object;
 use shoal_manager_core::health::TaskCounts;
 use shoal_manager_core::stack::{Progress, progress};
 use shoal_manager_core::store::Store;
+use shoal_operations::tasks::lacks_node;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::stack::{Stack, StackSpec, StackState, StepPhase};
 use shoal_proto::time::Timestamp;
@@ -44,8 +45,7 @@ pub(super) fn stack(store: &Store, name: &str, now: Timestamp) -> Option<model::
 
 /// Ignores the tasks of lost nodes, which would keep a removal waiting until these nodes return.
 fn has_live_tasks(store: &Store, name: &str) -> bool {
-    let is_alive =
-        |task: &Task| !task.status.state.is_terminal() && !services::lacks_node(store, task);
+    let is_alive = |task: &Task| !task.status.state.is_terminal() && !lacks_node(store, task);
     store.stack_members(name).any(|member| match member {
         Object::Service(service) => store
             .tasks_of_service(service.id)

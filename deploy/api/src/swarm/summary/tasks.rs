@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
+use shoal_operations::tasks::lacks_node;
 use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 
@@ -14,8 +15,8 @@ use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
 use crate::swarm::access::Cluster;
+use crate::swarm::find;
 use crate::swarm::model::{TaskPhase, TaskSummaries, TaskSummary};
-use crate::swarm::{find, services};
 
 type Answer = Result<Response, ApiError>;
 
@@ -63,7 +64,7 @@ fn phase(store: &Store, task: &Task) -> TaskPhase {
     match task.status.state {
         TaskState::Failed | TaskState::Rejected => TaskPhase::Failed,
         state if state.is_terminal() => TaskPhase::Ended,
-        _ if task.node_id.is_some() && services::lacks_node(store, task) => TaskPhase::Lost,
+        _ if task.node_id.is_some() && lacks_node(store, task) => TaskPhase::Lost,
         _ if task.desired_state >= TaskState::Shutdown => TaskPhase::Stopping,
         TaskState::Running if is_current() => TaskPhase::Running,
         TaskState::Running => TaskPhase::Outdated,

@@ -4,32 +4,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use shoal_api_types::{self as model, ResolveImage};
+use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::Credentials;
+use shoal_manager::ManagerHandle;
+use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::StackService;
 
-use crate::context::Context;
-use crate::swarm::access::Cluster;
-use crate::swarm::model::{self, ResolveImage};
+use super::{pin, settle};
 use crate::tags::{self, Found};
 
 /// Docker's label with the image as the file names it.
-pub(super) const IMAGE_LABEL: &str = "com.docker.stack.image";
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 /// Number of images that are looked up at the same time.
 const PARALLEL_LOOKUPS: usize = 16;
 
 /// A question about a tag. Services with the same question share the answer, and so get the same image.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Lookup {
+pub struct Lookup {
     image: String,
     login: String,
     is_built: bool,
 }
 
 /// Writes the image as Docker's client does. Returns `None` if the image needs no lookup.
-pub(super) fn prepare(
+pub fn prepare(
     spec: &mut ServiceSpec,
     known: Option<&ServiceSpec>,
     given: &model::StackService,
@@ -73,33 +75,36 @@ pub(super) fn prepare(
     None
 }
 
-async fn ask(context: &Context, lookup: &Lookup) -> Result<Found, Failure> {
+async fn ask(engine: &Engine, node: &dyn NodeControl, lookup: &Lookup) -> Result<Found, Failure> {
     let login = Credentials::from_header(&lookup.login);
-    tags::look_up(context, &lookup.image, login, lookup.is_built).await
+    tags::look_up(engine, node, &lookup.image, login, lookup.is_built).await
 }
 
-/// Settles the digests, and returns the warnings. `lookups` has an entry for each service.
-pub(super) async fn resolve(
-    context: &Context,
-    cluster: &Cluster,
+/// Settles the digests, and returns the warnings.
+pub(crate) async fn resolve(
+    engine: &Engine,
+    node: &dyn NodeControl,
+    manager: &ManagerHandle,
     services: &mut [StackService],
     lookups: &[Option<Lookup>],
 ) -> Result<Vec<String>, Failure> {
     let questions = Vec::from_iter(BTreeSet::from_iter(lookups.iter().flatten()));
     let mut answers = BTreeMap::new();
     for group in questions.chunks(PARALLEL_LOOKUPS) {
-        let asking = Vec::from_iter(group.iter().map(|lookup| ask(context, lookup)));
+        let asking = Vec::from_iter(group.iter().map(|lookup| ask(engine, node, lookup)));
         let found = join_all(asking).await;
         answers.extend(group.iter().copied().zip(found));
     }
 
+    let store = manager.local();
     let mut warnings = BTreeSet::new();
-    for (service, lookup) in services.iter_mut().zip(lookups) {
+    for (index, service) in services.iter_mut().enumerate() {
         let spec = &mut service.spec;
         let chosen_platforms = spec.task.placement.platforms.clone();
-        let answer = match lookup.as_ref().and_then(|lookup| answers.get(lookup)) {
+        let lookup = lookups.get(index).and_then(Option::as_ref);
+        let answer = match lookup.and_then(|lookup| answers.get(lookup)) {
             Some(Ok(found)) => {
-                tags::pin(spec, &found.image());
+                pin(spec, &found.image());
                 found.answer(&spec.task.container.image)
             }
             Some(Err(failure)) => {
@@ -110,8 +115,8 @@ pub(super) async fn resolve(
             None => None,
         };
 
-        let present = cluster.service_by_name(&spec.name).map(|found| &**found);
-        warnings.extend(tags::settle(cluster.manager(), answer, spec, present).await?);
+        let present = store.service_by_name(&spec.name).map(|found| &**found);
+        warnings.extend(settle(manager, answer, spec, present).await?);
         if !chosen_platforms.is_empty() {
             Arc::make_mut(&mut spec.task).placement.platforms = chosen_platforms;
         }

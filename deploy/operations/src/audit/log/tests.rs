@@ -3,7 +3,6 @@ use shoal_proto::time::Timestamp;
 
 use super::*;
 use crate::audit::files::FILE_COUNT;
-use crate::query::Query;
 
 const LIMIT_BYTES: u64 = 2000;
 
@@ -15,8 +14,19 @@ fn entry(second: i64, outcome: AuditOutcome) -> AuditEntry {
     }
 }
 
-fn read(log: &AuditLog, query: &str) -> AuditList {
-    log.read(&Selection::parse(&Query::parse(query)).unwrap())
+fn read(log: &AuditLog, narrow: fn(&mut Selection)) -> AuditList {
+    let mut selection = Selection {
+        limit: 100,
+        since: Timestamp::ZERO,
+        until: Timestamp::MAX,
+        users: Vec::new(),
+        roles: Vec::new(),
+        actions: Vec::new(),
+        objects: Vec::new(),
+        outcomes: Vec::new(),
+    };
+    narrow(&mut selection);
+    log.read(&selection)
 }
 
 #[tokio::test]
@@ -35,9 +45,9 @@ async fn entries_survive_a_restart_and_a_torn_line() {
 
     let log = AuditLog::new(folder.path());
     log.add(entry(3, Done));
-    assert_eq!(read(&log, "").entries, [entry(3, Done), entry(1, Done)]);
+    assert_eq!(read(&log, |_| {}).entries, [entry(3, Done), entry(1, Done)]);
     assert!(log.write());
-    assert_eq!(read(&log, "").entries, [entry(3, Done), entry(1, Done)]);
+    assert_eq!(read(&log, |_| {}).entries, [entry(3, Done), entry(1, Done)]);
 }
 
 #[test]
@@ -57,8 +67,11 @@ fn a_flood_of_refusals_is_bounded_and_keeps_the_changes() {
     }
 
     let newest = Vec::from_iter((451..=500).rev().map(|second| entry(second, Refused)));
-    assert_eq!(read(&log, "limit=50").entries, newest);
-    assert_eq!(read(&log, "until=100").entries, [entry(1, Done)]);
+    assert_eq!(read(&log, |all| all.limit = 50).entries, newest);
+    assert_eq!(
+        read(&log, |all| all.until = Timestamp::from_seconds(100)).entries,
+        [entry(1, Done)]
+    );
 }
 
 #[test]
@@ -73,7 +86,7 @@ fn entries_wait_for_a_failing_disk_and_the_lost_ones_are_counted() {
         assert!(!log.write());
     }
 
-    let waiting = read(&log, "");
+    let waiting = read(&log, |_| {});
     let (gap, kept) = waiting.entries.split_first().unwrap();
     assert!(waiting.warnings.concat().contains("cannot write"));
     assert!(
@@ -84,6 +97,9 @@ fn entries_wait_for_a_failing_disk_and_the_lost_ones_are_counted() {
 
     std::fs::remove_file(&obstacle).unwrap();
     assert!(log.write() || log.write());
-    assert!(read(&log, "").warnings.is_empty());
-    assert_eq!(read(&AuditLog::new(&obstacle), "").entries, waiting.entries);
+    assert!(read(&log, |_| {}).warnings.is_empty());
+    assert_eq!(
+        read(&AuditLog::new(&obstacle), |_| {}).entries,
+        waiting.entries
+    );
 }

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_manager_core::change::Change;
-use shoal_proto::id::{ConfigId, NetworkId, SecretId, TaskId};
-use shoal_proto::object::{Network, Service, Task};
+use shoal_proto::id::{ConfigId, NetworkId, SecretId};
+use shoal_proto::object::{Network, Service};
 use shoal_proto::rollout::FormerSpec;
 use shoal_proto::spec::{
     ConfigReference, Mount, NetworkAttachmentSpec, PortConfig, PublishMode, SecretReference,
@@ -12,8 +12,7 @@ use shoal_proto::spec::{
 use shoal_proto::stack::{Stack, StackRevision, StackService};
 
 use super::*;
-use crate::access::testing::{BLOG, SHARED, SHOP, apply, callers, member_of, spec_in, store, with};
-use crate::access::{Action, Identity, check};
+use crate::rights::testing::{BLOG, SHARED, SHOP, apply, callers, member_of, spec_in, store, with};
 
 const OWN: ServiceId = ServiceId::from_bits(SHOP);
 const ALLOWED: &str = "is allowed";
@@ -26,7 +25,7 @@ fn expect(store: &Store, request: ControlRequest, expected: &str) {
     assert!(viewer.is_err() && admin.is_ok());
     let verdict = deployer
         .as_ref()
-        .map_or_else(ApiError::message, |()| ALLOWED);
+        .map_or_else(|failure| failure.message.as_str(), |()| ALLOWED);
     assert!(
         verdict.contains(expected),
         "{verdict:?} lacks {expected:?}: {request:?}"
@@ -434,32 +433,6 @@ fn the_volume_of_an_outside_service_is_kept_but_not_taken() {
         apply(&mut store, &[Change::put(outsider.clone())]);
         expect_spec(store, &wanted, expected);
     }
-}
-
-#[test]
-fn an_old_task_with_access_to_the_host_is_not_entered() {
-    let mut store = store();
-    let id = TaskId::from_bits(9);
-    let spec = running(|task| task.container.mounts.push(Mount::default())).task;
-    apply(
-        &mut store,
-        &[Change::put(Task {
-            id,
-            spec,
-            service_id: OWN,
-            slot: 2,
-            ..Task::default()
-        })],
-    );
-
-    let [_, caller, _] = callers();
-    let identity = Identity {
-        caller,
-        store: Some(store),
-    };
-    let enter = |id: TaskId| check(&identity, Action::EnterTask, &mut [id.to_string()]);
-    assert_eq!(enter(TaskId::from_bits(SHOP)), Ok(()));
-    assert!(enter(id).unwrap_err().message().contains("bind mount"));
 }
 
 #[test]

@@ -1,0 +1,80 @@
+//! The routes about the usage of nodes, services and tasks. Each question has a second route, which answers a manager.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_manager_core::store::Store;
+use shoal_operations::tasks::is_live;
+use shoal_operations::usage;
+use shoal_proto::id::TaskId;
+use shoal_proto::object::Task;
+
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::remote::target;
+use crate::request::Request;
+use crate::response::{Response, json};
+use crate::swarm::access::Cluster;
+use crate::swarm::find;
+
+type Answer = Result<Response, ApiError>;
+
+pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let node = find::node(&cluster, request.id())?.id;
+    json(&usage::nodes::collect(cluster.manager(), &cluster, vec![node]).await[0])
+}
+
+pub(crate) async fn of_nodes(context: Arc<Context>, _: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let nodes = cluster.nodes().map(|node| node.id).collect();
+    json(&usage::nodes::collect(cluster.manager(), &cluster, nodes).await)
+}
+
+pub(crate) async fn measure_node(context: Arc<Context>, _: Request) -> Answer {
+    json(&usage::nodes::measure(&context.engine).await?)
+}
+
+pub(crate) async fn of_service(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let service = find::service(&cluster, request.id())?.id;
+    json(&usage::services::collect(cluster.manager(), &cluster, service).await)
+}
+
+pub(crate) async fn recall_service(context: Arc<Context>, request: Request) -> Answer {
+    let service = request
+        .id()
+        .parse()
+        .map_err(|_| ApiError::invalid("invalid service id"))?;
+    json(&context.operations.usage.share(service))
+}
+
+pub(crate) async fn of_tasks(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let targets = request.query.all("target");
+    let wants_all = request.query.flag("all");
+    let tasks = selected(&cluster, &targets, wants_all)?;
+    let manager = cluster.manager();
+    json(&usage::tasks::collect(manager, &cluster, tasks, targets.is_empty(), wants_all).await)
+}
+
+pub(crate) async fn measure_tasks(context: Arc<Context>, request: Request) -> Answer {
+    json(&usage::tasks::measure(&context.engine, &request.query.all("service")).await)
+}
+
+/// Without targets, returns the tasks of all services.
+fn selected<'a>(
+    store: &'a Store,
+    targets: &[String],
+    wants_all: bool,
+) -> Result<BTreeMap<TaskId, &'a Arc<Task>>, ApiError> {
+    let admits = |task: &Task| wants_all || is_live(store, task);
+    let mut tasks = Vec::new();
+    if targets.is_empty() {
+        tasks.extend(store.tasks().filter(|task| admits(task)));
+    }
+    for text in targets {
+        tasks.extend(target::all(store, text, admits)?);
+    }
+    Ok(tasks.into_iter().map(|task| (task.id, task)).collect())
+}

@@ -1,0 +1,164 @@
+//! The only way from a caller to the leader: rights, digest, policy, leader.
+//!
+//! Every request takes this way, with or without a spec, so no handler decides whether the policy applies.
+
+mod digest;
+
+use std::sync::Arc;
+
+use shoal_engine::Engine;
+use shoal_manager::ManagerHandle;
+use shoal_node::control::NodeControl;
+use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
+use shoal_proto::error::Failure;
+use shoal_proto::spec::ServiceSpec;
+
+use crate::policy::Checker;
+use crate::policy::services::Check;
+use crate::rights::{Caller, check_change};
+use crate::tags::Answers;
+use digest::stack;
+
+pub use digest::stack::{IMAGE_LABEL, Lookup, prepare as prepare_image};
+
+pub struct Admission {
+    pub engine: Engine,
+    pub node: Arc<dyn NodeControl>,
+    pub policy: Checker,
+    pub answers: Answers,
+}
+
+/// The sources of a request's digests. By default, its images count as the caller's own choice.
+#[derive(Default)]
+pub struct Digests {
+    /// Whether the client may have taken the digest of a service from one of the [`Answers`].
+    pub is_answered: bool,
+    /// The results of [`prepare_image`], in the order of a stack's services.
+    pub lookups: Vec<Option<Lookup>>,
+}
+
+/// A request that may reach the leader. Only [`Admission::admit`] makes one, and nobody can change it afterwards.
+#[must_use]
+pub struct Admitted<'a> {
+    manager: &'a ManagerHandle,
+    caller: &'a Caller,
+    request: ControlRequest,
+    digest_warnings: Vec<String>,
+    policy_warnings: Vec<String>,
+}
+
+impl Admission {
+    /// Checks the caller's rights, settles the digests of new specs, and applies the image policy to them.
+    pub async fn admit<'a>(
+        &self,
+        manager: &'a ManagerHandle,
+        caller: &'a Caller,
+        mut request: ControlRequest,
+        digests: Digests,
+    ) -> Result<Admitted<'a>, Failure> {
+        // A caller without the right must not make the manager load images. Nor may it get a plan, which would tell
+        // whether a guess matches the secret of another stack.
+        check_change(caller, &manager.local(), &mut request)?;
+        let digest_warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
+        let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
+
+        Ok(Admitted {
+            manager,
+            caller,
+            request,
+            digest_warnings,
+            policy_warnings,
+        })
+    }
+
+    async fn settle(
+        &self,
+        manager: &ManagerHandle,
+        request: &mut ControlRequest,
+        digests: Digests,
+    ) -> Result<Vec<String>, Failure> {
+        let (spec, service) = match request {
+            ControlRequest::CreateService(spec) => (spec, None),
+            ControlRequest::UpdateService { id, spec, .. } => {
+                (spec, manager.local().service(*id).cloned())
+            }
+            ControlRequest::DeployStack(stack) => {
+                let Self { engine, node, .. } = self;
+                let all = &mut stack.services;
+                return stack::resolve(engine, &**node, manager, all, &digests.lookups).await;
+            }
+            _ => return Ok(Vec::new()),
+        };
+
+        let answers = digests.is_answered.then_some(&self.answers);
+        let answer = answers.and_then(|all| all.take(&spec.task.container.image, manager.now()));
+        let warning = digest::settle(manager, answer, spec, service.as_deref()).await?;
+        Ok(Vec::from_iter(warning))
+    }
+
+    async fn apply_policy(
+        &self,
+        manager: &ManagerHandle,
+        caller: &Caller,
+        request: &mut ControlRequest,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(mut check) = Check::begin(&self.policy, manager) else {
+            return Ok(Vec::new());
+        };
+
+        for spec in new_specs(request) {
+            if check.needs_digest(spec)
+                && let Err(failure) = digest::require(&self.engine, &*self.node, spec).await
+            {
+                check.no_digest(spec, &failure)?;
+            } else {
+                check.new_spec(spec).await?;
+            }
+        }
+        if caller.limits().is_some() {
+            check.rollback(request).await?;
+        }
+        Ok(check.warnings)
+    }
+}
+
+fn new_specs(request: &mut ControlRequest) -> Vec<&mut ServiceSpec> {
+    match request {
+        ControlRequest::CreateService(spec) | ControlRequest::UpdateService { spec, .. } => {
+            vec![spec]
+        }
+        ControlRequest::DeployStack(stack) => {
+            stack.services.iter_mut().map(|one| &mut one.spec).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+impl Admitted<'_> {
+    /// Returns when the change is committed. The response includes the warnings of the admission.
+    pub async fn send(mut self) -> Result<ControlResponse, Failure> {
+        for warning in &self.policy_warnings {
+            tracing::warn!("{warning}");
+        }
+
+        // A registry can delay its answer, and the objects may have changed since the first check.
+        check_change(self.caller, &self.manager.local(), &mut self.request)?;
+        let mut response = self.manager.control(self.request).await?;
+        if let ControlResponse::Service(_, warnings) | ControlResponse::Stack { warnings, .. } =
+            &mut response
+        {
+            warnings.extend(self.policy_warnings);
+            warnings.extend(self.digest_warnings);
+        }
+        Ok(response)
+    }
+
+    /// Returns a deployment and its warnings, for a plan. Fails for other requests.
+    pub fn into_stack(self) -> Result<(StackRequest, Vec<String>), Failure> {
+        let warnings = [self.digest_warnings, self.policy_warnings].concat();
+        match self.request {
+            ControlRequest::DeployStack(stack) => Ok((*stack, warnings)),
+            _ => Err(Failure::invalid("only a deployment has a plan")),
+        }
+    }
+}

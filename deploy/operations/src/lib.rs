@@ -1,0 +1,16 @@
+//! The work of a daemon that needs both its engine and its manager, and is no task. The API translates requests to it.
+//!
+//! Each part takes the handles that it needs, and starts no loop itself: `deploy/src/daemon/operations.rs` does.
+
+pub mod admission;
+pub mod advisories;
+pub mod audit;
+pub mod events;
+pub mod exposure;
+pub mod policy;
+pub mod remote;
+pub mod rights;
+pub mod signatures;
+pub mod tags;
+pub mod tasks;
+pub mod usage;

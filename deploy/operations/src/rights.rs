@@ -1,0 +1,16 @@
+//! The changes that a caller may make.
+//!
+//! The body of a request decides whether a deployer may make a change. So admission shows each typed request to
+//! `check_change`, whichever route has built it.
+
+mod caller;
+mod change;
+pub mod confinement;
+pub mod ownership;
+mod ports;
+#[cfg(test)]
+mod testing;
+
+pub use caller::Caller;
+pub(crate) use change::check_change;
+pub use change::inherits_login;

@@ -1,0 +1,56 @@
+//! Connects the parts of `shoal-operations`, and starts their loops.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use shoal_api::{NodeControl, Operations};
+use shoal_engine::Engine;
+use shoal_node::Node;
+use shoal_operations::admission::Admission;
+use shoal_operations::advisories::{Advisories, AdvisoryStore};
+use shoal_operations::audit::AuditLog;
+use shoal_operations::events;
+use shoal_operations::exposure::Monitor;
+use shoal_operations::policy::Checker;
+use shoal_operations::tags::Answers;
+use tokio_util::sync::CancellationToken;
+
+/// The caller runs the writer of the audit log, which has to outlast the last request.
+pub(super) fn start(
+    engine: &Engine,
+    node: &Node,
+    store: Arc<AdvisoryStore>,
+    shutdown: &CancellationToken,
+) -> Operations {
+    let node: Arc<dyn NodeControl> = Arc::new(node.clone());
+    let advisories = Arc::new(Advisories::new(store, engine.clone(), Arc::clone(&node)));
+    let policy = Checker {
+        engine: engine.clone(),
+        node: Arc::clone(&node),
+        advisories: Arc::clone(&advisories),
+    };
+    let parts = Operations {
+        admission: Arc::new(Admission {
+            engine: engine.clone(),
+            node: Arc::clone(&node),
+            policy: policy.clone(),
+            answers: Answers::default(),
+        }),
+        audit_log: Arc::new(AuditLog::new(&engine.options().data_root.join("audit"))),
+        exposure: Arc::new(Monitor::new(engine.clone(), Arc::clone(&advisories))),
+        advisories,
+        policy,
+        usage: Arc::default(),
+        membership_changed: Arc::default(),
+    };
+
+    for work in [
+        Arc::clone(&parts.advisories).run().boxed(),
+        Arc::clone(&parts.exposure).run(Arc::clone(&node)).boxed(),
+        Arc::clone(&parts.usage).run(engine.clone()).boxed(),
+        events::run(engine.clone(), node, Arc::clone(&parts.membership_changed)).boxed(),
+    ] {
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(work));
+    }
+    parts
+}
