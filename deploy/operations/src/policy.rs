@@ -43,17 +43,17 @@ async fn check_signatures(
     login: Credentials,
 ) -> Result<(), String> {
     let (_, parsed) = signatures::exact(exact).map_err(|failure| failure.message)?;
-    let digest = &parsed.to_string();
-    let is_enough = |found: &[Signature]| keys.check(found, digest).is_ok();
+    let verifier = keys.verifier(parsed.to_string());
+    let is_enough = |found: &[Signature]| verifier.check(found).is_ok();
 
     let found = signatures::find(&checker.engine, &*checker.node, exact, login, &is_enough).await;
     let mut found = found.map_err(|failure| {
         format!("no valid signature is known, and its registry cannot be asked: {failure}")
     })?;
-    keys.check(&found, digest)?;
+    verifier.check(&found)?;
 
     // The next check needs no other machine. A node keeps few signatures, so foreign ones must not displace these.
-    found.retain(|signature| keys.trust(signature, digest));
+    found.retain(|signature| !verifier.groups_of(signature).is_empty());
     if let Err(failure) = checker.engine.images().add_signatures(parsed, found).await {
         tracing::warn!(image = exact, %failure, "cannot keep signatures");
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use parking_lot::Mutex;
 use shoal_api_types::{GapKind, ScanReport};
 use shoal_engine::image::reference::Reference;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -50,16 +51,40 @@ impl Keys {
             .map_err(|error| Failure::invalid(format!("invalid key in {KEYS}: {error}")))
     }
 
-    pub(super) fn trust(&self, signature: &Signature, digest: &str) -> bool {
-        self.0
-            .iter()
-            .flatten()
-            .any(|key| signature.is_valid(key, digest))
+    pub(super) fn verifier(&self, digest: String) -> Verifier<'_> {
+        Verifier {
+            groups: &self.0,
+            digest,
+            known: Mutex::default(),
+        }
+    }
+}
+
+/// Verifies each signature of a digest once, although a search shows it again with each further answer.
+pub(super) struct Verifier<'a> {
+    groups: &'a [Vec<PublicKey>],
+    digest: String,
+    known: Mutex<Vec<(Signature, Vec<usize>)>>,
+}
+
+impl Verifier<'_> {
+    /// Returns the positions of the groups that have the key of a signature.
+    pub(super) fn groups_of(&self, signature: &Signature) -> Vec<usize> {
+        let mut known = self.known.lock();
+        if let Some((_, groups)) = known.iter().find(|(one, _)| one == signature) {
+            return groups.clone();
+        }
+
+        let has_signed = |key| signature.is_valid(key, &self.digest);
+        let has_signer = |at: &usize| self.groups[*at].iter().any(has_signed);
+        let groups = Vec::from_iter((0..self.groups.len()).filter(has_signer));
+        known.push((signature.clone(), groups.clone()));
+        groups
     }
 
-    pub(super) fn check(&self, signatures: &[Signature], digest: &str) -> Result<(), String> {
-        let has_signed = |key: &PublicKey| signatures.iter().any(|one| one.is_valid(key, digest));
-        let Some(group) = self.0.iter().find(|group| !group.iter().any(has_signed)) else {
+    pub(super) fn check(&self, signatures: &[Signature]) -> Result<(), String> {
+        let signed = Vec::from_iter(signatures.iter().flat_map(|one| self.groups_of(one)));
+        let Some((_, group)) = (0..).zip(self.groups).find(|(at, _)| !signed.contains(at)) else {
             return Ok(());
         };
 

@@ -15,6 +15,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::platform::go_architecture;
 use shoal_proto::spec::ImagePolicy;
+use tokio::sync::OnceCell;
 
 use super::rules::{allows_local, allows_repository, wrong_origin};
 use crate::{remote, tags};
@@ -31,6 +32,7 @@ pub(super) struct Source<'a> {
     login: Credentials,
     /// The manager on which the image was built or loaded; `None` for an image from a registry.
     owner: Option<NodeId>,
+    in_registry: OnceCell<Result<Distribution, Failure>>,
 }
 
 impl<'a> Source<'a> {
@@ -49,6 +51,7 @@ impl<'a> Source<'a> {
             image,
             reference,
             login,
+            in_registry: OnceCell::new(),
             owner: answers.find_map(|(node, origin)| origin?.is_own.then_some(node)),
         })
     }
@@ -66,9 +69,11 @@ impl<'a> Source<'a> {
         found.map_err(|failure| format!("its registry does not confirm it: {failure}"))
     }
 
-    async fn ask_registry(&self) -> Result<Distribution, Failure> {
-        let found = tags::ask(self.engine, self.image, self.login.clone()).await;
-        found.map_err(|mut failure| {
+    async fn ask_registry(&self) -> Result<&Distribution, Failure> {
+        let ask = || tags::ask(self.engine, self.image, self.login.clone());
+        let found = self.in_registry.get_or_init(ask).await;
+        found.as_ref().map_err(|failure| {
+            let mut failure = failure.clone();
             if is_denied(&failure) {
                 failure.message.push_str(" (use --with-registry-auth)");
             }
@@ -82,7 +87,7 @@ impl<'a> Source<'a> {
             return self.software_on(owner).await;
         }
 
-        let listed = self.ask_registry().await?.platforms;
+        let listed = self.ask_registry().await?.platforms.clone();
         let store = self.manager.local();
         let mut lists = Vec::new();
         for platform in runnable(listed, &architectures(&store)) {
