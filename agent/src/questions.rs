@@ -58,6 +58,10 @@ impl AgentHandle {
         };
         match self.ask_manager(question).await {
             Ok(report) => Ok(report.body.into()),
+            Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
+                ErrorKind::NotImplemented,
+                "the manager needs an upgrade",
+            )),
             Err(status) => Err(Failure::unavailable(status.message())),
         }
     }

@@ -124,6 +124,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-operations",
         &[
             "shoal-advisory",
+            "shoal-agent",
             "shoal-api-types",
             "shoal-proto",
             "shoal-signature",

@@ -4,6 +4,7 @@
 //! Workers send their lists of software to a manager.
 
 mod download;
+mod question;
 mod recent;
 mod spread;
 mod store;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
-use shoal_advisory::{Digest, Removal, Snapshot, Software, without_advisories};
+use shoal_advisory::{Digest, Removal, Snapshot, Software};
 use shoal_api_types::{AdvisoryChange, AdvisorySet, ScanReport};
 use shoal_engine::Engine;
 use shoal_node::control::NodeControl;
@@ -48,11 +49,9 @@ impl Advisories {
             return self.store.report(software).await;
         };
 
-        let question = serde_json::to_vec(&software).map_err(internal)?;
-        let answer = agent.match_software(question).await.map_err(no_manager);
-        match answer.and_then(|bytes| serde_json::from_slice(&bytes).map_err(internal)) {
-            Ok(report) if without_advisories(&software) != report => Ok(report),
-            answer if *self.changes().borrow() == 0 => answer,
+        match question::ask(&agent, &software).await {
+            Ok(answer) if answer.has_advisories(&software) => Ok(answer.report),
+            answer if *self.changes().borrow() == 0 => Ok(answer?.report),
             _ => self.store.report(software).await,
         }
     }
@@ -142,15 +141,6 @@ impl Advisories {
         }
         tokio::join!(download::on_schedule(&self), spread::follow(&self));
     }
-}
-
-fn no_manager(failure: Failure) -> Failure {
-    let reason = match failure.message.as_str() {
-        // The answer to a call that the manager's release does not know.
-        "" => "the manager needs an upgrade",
-        reason => reason,
-    };
-    Failure::unavailable(format!("cannot ask a manager for advisories: {reason}"))
 }
 
 fn internal(error: impl std::error::Error + 'static) -> Failure {

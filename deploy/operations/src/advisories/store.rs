@@ -7,14 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use parking_lot::Mutex;
 use shoal_advisory::{Database, Ecosystem, Error, Freshness, Snapshot, Software};
 use shoal_api_types::{AdvisoryChange, ScanReport};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::{blocking, folder_format};
-use shoal_manager::MatchSoftware;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
@@ -65,11 +63,6 @@ impl AdvisoryStore {
             checksum: watch::Sender::new(0),
             changes: watch::Sender::new(0),
         })
-    }
-
-    /// Returns the value with which this node's manager answers workers.
-    pub fn matcher(self: &Arc<Self>) -> Arc<dyn MatchSoftware> {
-        Arc::new(Matcher(Arc::clone(self)))
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
@@ -228,16 +221,5 @@ impl AdvisoryStore {
     fn failure(&self, error: &(dyn std::error::Error + 'static)) -> Failure {
         let message = format!("cannot use {}: {}", self.folder.display(), chain(error));
         Failure::new(ErrorKind::Internal, message)
-    }
-}
-
-struct Matcher(Arc<AdvisoryStore>);
-
-impl MatchSoftware for Matcher {
-    fn match_software(&self, software: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, Failure>> {
-        Box::pin(async move {
-            let software = serde_json::from_slice(&software).map_err(internal)?;
-            serde_json::to_vec(&self.0.report(software).await?).map_err(internal)
-        })
     }
 }
