@@ -1,39 +1,23 @@
 //! `shoal daemon`: runs one node. Only this module connects the engine, the agent, the manager and
 //! the HTTP API with each other.
 
-mod attachments;
 mod backups;
-mod container_spec;
-mod copies;
-mod disk;
 pub(crate) mod doctor;
 mod dump;
-mod exchange;
-mod executor;
 mod files;
 mod foreign;
-mod host_network;
-mod host_ports;
-mod image_claims;
 pub(crate) mod log;
 mod machine;
 mod metrics;
-mod open_requests;
 mod operations;
 mod options;
-mod predecessors;
-mod probes;
-mod pulls;
 mod reboot;
 mod reload;
 mod roots;
 mod signals;
 mod sockets;
 mod systemd;
-mod tags;
 mod tls;
-mod volumes;
-mod whole_lines;
 
 pub(crate) use options::{AS_DOCKERD, DaemonOptions, size};
 pub(crate) use tls::TlsFiles;
@@ -47,6 +31,7 @@ use futures::future::OptionFuture;
 use nix::unistd::{Gid, Uid, setgid};
 use shoal_api::{Dump, Listener};
 use shoal_engine::{Engine, EngineOptions};
+use shoal_executor::Servers;
 use shoal_kit::clock::SystemClock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::transport::Transport;
@@ -55,7 +40,6 @@ use shoal_operations::advisories::AdvisoryStore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use executor::Servers;
 use files::{FolderLock, PidFile};
 use machine::RealMachine;
 use options::Settings;

@@ -187,8 +187,21 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "shoal-executor",
+        &[
+            "shoal-proto",
+            "shoal-kit",
+            "shoal-manager",
+            "shoal-agent",
+            "shoal-node",
+            "shoal-engine",
+            "shoal-engine-sys",
+        ],
+    ),
+    (
         "shoal",
         &[
+            "shoal-executor",
             "shoal-proto",
             "shoal-kit",
             "shoal-manager",

@@ -15,12 +15,12 @@ use shoal_api::ExamineHost;
 use shoal_doctor::Validity;
 use shoal_doctor::host::{Daemon, Disk, Host, Obstacle};
 use shoal_engine::Engine;
+use shoal_executor::MinFree;
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_node::Node;
 use shoal_node::control::{LocalNodeState, NodeControl};
 use shoal_proto::spec::LogDriver;
 
-use super::disk::MinFree;
 use super::options::{self, DaemonOptions, Listen, Settings};
 use super::reload::Reloader;
 

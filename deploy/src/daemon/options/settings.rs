@@ -20,6 +20,7 @@ use shoal_engine::options::{
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
+use shoal_executor::MinFree;
 use shoal_operations::advisories::AdvisoryOptions;
 
 use super::backups::BackupOptions;
@@ -28,7 +29,6 @@ use super::registry::{Proxies, Registries};
 use super::users::{self, UserOptions};
 use super::value;
 use super::{advisories, backups, build_steps, builder};
-use crate::daemon::disk::MinFree;
 use crate::daemon::tls::TlsFiles;
 use crate::registry::RegistryConfig;
 

@@ -10,7 +10,7 @@ use shoal_proto::spec::PublishMode;
 
 /// Waits until the unwanted tasks on this node have stopped that have the task's data, addresses or host ports, and
 /// all tasks that have its named resources.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     engine: &Engine,
     task: &Task,
     is_wanted: &(dyn Fn(TaskId) -> bool + Sync),

@@ -24,7 +24,7 @@ const LISTENING: &str = "0A";
 const FINISHED: [&str; 3] = ["05", "06", "07"];
 
 /// Waits until the task has no clients. `pid` is the first process of its container, or 0.
-pub(super) async fn wait(task: &Task, pid: u32) {
+pub(crate) async fn wait(task: &Task, pid: u32) {
     if pid == 0 || task.networks.iter().all(|one| one.addr.is_none()) {
         return;
     }

@@ -28,13 +28,13 @@ type Assignments = watch::Receiver<Option<ImageAssignments>>;
 
 /// Names of images that services use, and that this node has yet to look for among its own.
 #[derive(Debug, Default)]
-pub(super) struct UsedImages {
+pub(crate) struct UsedImages {
     names: Mutex<BTreeSet<String>>,
     added: Notify,
 }
 
 impl UsedImages {
-    pub(super) fn note(&self, name: &str) {
+    pub(crate) fn note(&self, name: &str) {
         let mut names = self.names.lock();
         names.insert(name.to_owned());
         self.added.notify_one();
@@ -46,7 +46,7 @@ impl UsedImages {
     }
 }
 
-pub(super) struct Copies {
+pub(crate) struct Copies {
     engine: Engine,
     pulls: Arc<Pulls>,
     agent: AgentHandle,
@@ -61,7 +61,7 @@ fn tag_of(name: &str) -> Option<Reference> {
 }
 
 impl Copies {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         engine: Engine,
         pulls: Arc<Pulls>,
         agent: AgentHandle,
@@ -76,7 +76,7 @@ impl Copies {
     }
 
     /// Runs until the agent stops. The parts run side by side, because loading a copy takes long.
-    pub(super) async fn run(self) {
+    pub(crate) async fn run(self) {
         let (latest, assignments) = watch::channel(None);
         tokio::select! {
             () = self.agent.watch_images(&latest) => {}

@@ -46,7 +46,7 @@ struct State {
 }
 
 impl HostWatch {
-    pub(super) fn new(networks: NetworkController, start: &AgentStart) -> Arc<Self> {
+    pub(crate) fn new(networks: NetworkController, start: &AgentStart) -> Arc<Self> {
         let report = HostNetwork {
             cluster_port: start.cluster_port,
             ..HostNetwork::default()
@@ -70,7 +70,7 @@ impl HostWatch {
     }
 
     /// Returns the address from which the host sends overlay traffic.
-    pub(super) fn source_addr(&self, data_path_addr: IpAddr) -> IpAddr {
+    pub(crate) fn source_addr(&self, data_path_addr: IpAddr) -> IpAddr {
         if self.is_behind_nat {
             Ipv4Addr::UNSPECIFIED.into()
         } else {
@@ -80,7 +80,7 @@ impl HostWatch {
 
     /// Removes the ports that this node needs for the cluster. Managers refuse such ports, but a service may be
     /// older than this rule or than this node.
-    pub(super) fn without_cluster_ports(&self, mut published: Published) -> Published {
+    pub(crate) fn without_cluster_ports(&self, mut published: Published) -> Published {
         let mut withheld = BTreeSet::new();
         let lists = published
             .values_mut()
@@ -103,7 +103,7 @@ impl HostWatch {
     }
 
     /// Makes the next description name the key of this generation.
-    pub(super) fn need_key(&self, generation: u64) {
+    pub(crate) fn need_key(&self, generation: u64) {
         if self.state.lock().key_generation.replace(generation) != Some(generation) {
             self.changed.notify_one();
         }
@@ -111,7 +111,7 @@ impl HostWatch {
 
     /// Returns the report for the node's description. A failed reading leaves the former values, because the
     /// node needs its session in any case.
-    pub(super) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {
+    pub(crate) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {
         let is_due = Instant::now() >= self.state.lock().next_reading;
         if is_due && let Err(failure) = self.read(data_path_addr).await {
             tracing::warn!(%failure, "cannot read the networks of this host");
@@ -144,12 +144,12 @@ impl HostWatch {
     }
 
     /// Waits until a problem has appeared or ended, or until the node needs another key.
-    pub(super) async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 
     /// Looks for problems until the caller drops the future.
-    pub(super) async fn run(self: Arc<Self>, agent: AgentHandle) {
+    pub(crate) async fn run(self: Arc<Self>, agent: AgentHandle) {
         tokio::join!(self.probe(&agent, false), self.probe(&agent, true));
     }
 

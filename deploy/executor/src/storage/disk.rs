@@ -18,15 +18,15 @@ use std::time::Duration;
 use shoal_engine::Engine;
 
 use self::cleaner::Cleaner;
-pub(crate) use self::limit::MinFree;
+pub use self::limit::MinFree;
 use self::limit::{Shortage, Space};
-use super::pulls::Pulls;
+use crate::images::pulls::Pulls;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between two attempts to free space. Each one measures the whole build cache.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) struct DiskWatch {
+pub(crate) struct DiskWatch {
     engine: Engine,
     pulls: Arc<Pulls>,
     min_free: MinFree,
@@ -39,7 +39,7 @@ struct Shortages {
 }
 
 impl DiskWatch {
-    pub(super) const fn new(engine: Engine, pulls: Arc<Pulls>, min_free: MinFree) -> Self {
+    pub(crate) const fn new(engine: Engine, pulls: Arc<Pulls>, min_free: MinFree) -> Self {
         Self {
             engine,
             pulls,
@@ -48,7 +48,7 @@ impl DiskWatch {
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(self) {
+    pub(crate) async fn run(self) {
         tokio::join!(self.measure_regularly(), self.clean_under_pressure());
     }
 

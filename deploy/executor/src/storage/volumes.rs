@@ -7,7 +7,7 @@ use shoal_proto::template::Values;
 
 /// Returns whether the volumes that look local in the task's spec are all on shared storage: they were created
 /// there beforehand, or their plugin has the scope `global`.
-pub(super) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<bool, Failure> {
+pub(crate) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<bool, Failure> {
     let container = &values.task.spec.container;
     for mount in container.local_volumes() {
         let name = values

@@ -11,25 +11,25 @@ use shoal_proto::spec::{ContainerSpec, RegistryAuth};
 const LOGINS: usize = 256;
 
 /// Keeps a task's image on a full disk, also before the task has a container.
-pub(super) type Claim = Arc<()>;
+pub(crate) type Claim = Arc<()>;
 
 #[derive(Debug, Clone)]
-pub(super) struct Login {
+pub(crate) struct Login {
     repository: String,
     /// The image of the task that has brought the login. Managers renew logins by this name.
-    pub(super) image: String,
-    pub(super) auth: RegistryAuth,
+    pub(crate) image: String,
+    pub(crate) auth: RegistryAuth,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ImageClaims {
+pub(crate) struct ImageClaims {
     by_image: Mutex<HashMap<String, Weak<()>>>,
     /// The newest comes first. A private registry confirms the image of a past task only with a login.
     logins: Mutex<VecDeque<Login>>,
 }
 
 impl ImageClaims {
-    pub(super) fn add(&self, container: &ContainerSpec) -> Claim {
+    pub(crate) fn add(&self, container: &ContainerSpec) -> Claim {
         self.remember_login(container);
 
         let mut by_image = self.by_image.lock();
@@ -44,7 +44,7 @@ impl ImageClaims {
     }
 
     /// Returns the names of the claimed images.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let by_image = self.by_image.lock();
         let held = by_image
             .iter()
@@ -52,7 +52,7 @@ impl ImageClaims {
         held.map(|(name, _)| name.clone()).collect()
     }
 
-    pub(super) fn login_for(&self, image: &Reference) -> Option<Login> {
+    pub(crate) fn login_for(&self, image: &Reference) -> Option<Login> {
         let repository = image.name();
         self.logins
             .lock()

@@ -10,14 +10,14 @@ use shoal_proto::object::Task;
 use shoal_proto::spec::{PortConfig, PortScope, PublishMode};
 
 /// Returns the task's ports of host mode.
-pub(super) fn of(task: &Task) -> impl Iterator<Item = &PortConfig> {
+pub(crate) fn of(task: &Task) -> impl Iterator<Item = &PortConfig> {
     task.ports
         .iter()
         .filter(|port| port.mode == PublishMode::Host)
 }
 
 /// Adds a port to the request for a container. Without `host_ip`, it opens on all addresses.
-pub(super) fn publish(request: &mut CreateRequest, port: &PortConfig, host_ip: Option<IpAddr>) {
+pub(crate) fn publish(request: &mut CreateRequest, port: &PortConfig, host_ip: Option<IpAddr>) {
     let key = format!("{}/{}", port.target, port.protocol.as_str());
     let number = Some(port.published).filter(|number| *number != 0);
     let binding = PortBinding {
@@ -37,7 +37,7 @@ pub(super) fn publish(request: &mut CreateRequest, port: &PortConfig, host_ip: O
 
 /// Adds the ports with scopes, on the addresses that the host has now. Fails if a port would be open nowhere, or
 /// everywhere.
-pub(super) async fn publish_scoped(
+pub(crate) async fn publish_scoped(
     request: &mut CreateRequest,
     task: &Task,
     networks: &NetworkController,
@@ -64,7 +64,7 @@ pub(super) async fn publish_scoped(
 }
 
 /// Returns the ports of host mode that are open, each with its number on the host.
-pub(super) fn published(wanted: &[PortConfig], actual: &NetworkSettings) -> Vec<PortConfig> {
+pub(crate) fn published(wanted: &[PortConfig], actual: &NetworkSettings) -> Vec<PortConfig> {
     let wanted = wanted.iter().filter(|port| port.mode == PublishMode::Host);
     if actual.networks.contains_key("host") {
         return wanted.cloned().collect();

@@ -10,7 +10,7 @@ use shoal_manager::LocalTags;
 use shoal_proto::error::Failure;
 use shoal_proto::wire::{TagOrigin, TaggedImage};
 
-pub(crate) struct EngineTags(pub(crate) Engine);
+pub struct EngineTags(pub Engine);
 
 impl LocalTags for EngineTags {
     fn origin(&self, tag: &str) -> Option<TagOrigin> {

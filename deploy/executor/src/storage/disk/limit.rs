@@ -14,7 +14,7 @@ const HIGHEST_PERCENT: u64 = 50;
 
 /// The option `min-free-disk`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MinFree {
+pub enum MinFree {
     Default,
     Bytes(u64),
     Percent(u64),
@@ -63,7 +63,7 @@ impl fmt::Display for Shortage {
 
 impl MinFree {
     /// Reads the option's value, if it has one. Returns `None` if the value turns the watch off.
-    pub(crate) fn parse(text: Option<&str>) -> anyhow::Result<Option<Self>> {
+    pub fn parse(text: Option<&str>) -> anyhow::Result<Option<Self>> {
         let Some(text) = text else {
             return Ok(Some(Self::Default));
         };
@@ -110,7 +110,7 @@ impl MinFree {
     }
 
     /// Returns `None` if a file system is above the limit.
-    pub(crate) fn describe_shortage(self, status: StatVfs) -> Option<String> {
+    pub fn describe_shortage(self, status: StatVfs) -> Option<String> {
         Some(self.shortage(status.into(), false)?.to_string())
     }
 

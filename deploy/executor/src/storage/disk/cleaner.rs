@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::DiskWatch;
 use super::plan::{Removal, plan};
-use crate::daemon::pulls::REGISTRY_TIMEOUT;
+use crate::images::pulls::REGISTRY_TIMEOUT;
 
 /// Time after which a registry is asked again for an image that it did not confirm. Registries limit their requests.
 const ASK_AGAIN: Duration = Duration::from_secs(300);

@@ -29,14 +29,14 @@ use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 
-use super::attachments::{Held, HeldAttachments};
-use super::container_spec::{NetworkNames, create_request};
-use super::host_network::HostWatch;
-use super::host_ports;
-use super::image_claims::Claim;
-use super::open_requests;
-use super::predecessors;
-use super::pulls::Pulls;
+use crate::images::claims::Claim;
+use crate::images::pulls::Pulls;
+use crate::network::attachments::{Held, HeldAttachments};
+use crate::network::host_network::HostWatch;
+use crate::task::container_spec::{NetworkNames, create_request};
+use crate::task::host_ports;
+use crate::task::open_requests;
+use crate::task::predecessors;
 
 /// Maximum time between a health check that failed because the container exited, and the engine's
 /// report of that exit.
@@ -46,7 +46,7 @@ const STOP_AGAIN: Duration = Duration::from_secs(1);
 
 /// The servers of the daemon that the cluster uses.
 #[derive(Debug, Clone)]
-pub(crate) struct Servers {
+pub struct Servers {
     /// Passes the streams of managers to the API.
     api: mpsc::Sender<ByteStream>,
     metrics_addr: Option<SocketAddr>,
@@ -54,7 +54,7 @@ pub(crate) struct Servers {
 
 impl Servers {
     /// Also returns the streams for the API.
-    pub(crate) fn new(metrics_addr: Option<SocketAddr>) -> (Self, mpsc::Receiver<ByteStream>) {
+    pub fn new(metrics_addr: Option<SocketAddr>) -> (Self, mpsc::Receiver<ByteStream>) {
         let (api, streams) = mpsc::channel(1);
         (Self { api, metrics_addr }, streams)
     }
@@ -347,7 +347,7 @@ impl Executor for EngineExecutor {
                 }),
             })
         });
-        Ok(super::whole_lines::join(items.boxed()))
+        Ok(crate::task::whole_lines::join(items.boxed()))
     }
 }
 
@@ -375,7 +375,7 @@ async fn remove(engine: &Engine, id: &str) -> Result<(), Failure> {
 }
 
 /// Removes the container of a task after its stop signal and its grace period.
-pub(super) async fn stop_and_remove(engine: &Engine, id: &str) -> Result<(), Failure> {
+pub(crate) async fn stop_and_remove(engine: &Engine, id: &str) -> Result<(), Failure> {
     // If the stop fails, the removal kills the container.
     drop(engine.containers().stop(id, StopOptions::default()).await);
     remove(engine, id).await
@@ -420,7 +420,8 @@ impl TaskController {
     /// A volume that cannot be inspected counts as local, which keeps the slot with its data.
     async fn read_volumes(&mut self) {
         let hostname = shoal_engine::options::host_name();
-        let found = super::volumes::are_shared(&self.shared.engine, &self.values(&hostname)).await;
+        let found =
+            crate::storage::volumes::are_shared(&self.shared.engine, &self.values(&hostname)).await;
         self.has_shared_volumes = found == Ok(true);
     }
 

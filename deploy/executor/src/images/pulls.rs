@@ -21,11 +21,11 @@ use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
 
+use super::claims::ImageClaims;
 use super::copies::UsedImages;
-use super::image_claims::ImageClaims;
 
 /// Time in which a registry must tell the digest of an image that this node or other nodes have.
-pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a registry that did not answer is not asked about images that this node has.
 const SILENCE: Duration = Duration::from_secs(60);
 
@@ -42,8 +42,8 @@ pub(crate) struct Pulls {
     running: Mutex<HashMap<(String, RegistryAuth), WeakShared<Pull>>>,
     /// Registries that did not answer, and when.
     silent: Mutex<HashMap<String, Instant>>,
-    pub(super) used: UsedImages,
-    pub(super) claims: ImageClaims,
+    pub(crate) used: UsedImages,
+    pub(crate) claims: ImageClaims,
 }
 
 impl Pulls {
@@ -190,7 +190,7 @@ impl Pulls {
 
     /// Fails unless the registry of a name with a digest has that image. A mirror does not count, because it may
     /// drop the image at any time.
-    pub(super) async fn find_in_registry(&self, exact: &Reference) -> Result<(), Failure> {
+    pub(crate) async fn find_in_registry(&self, exact: &Reference) -> Result<(), Failure> {
         let credentials = match self.claims.login_for(exact) {
             Some(login) => self.credentials(&login.image, &login.auth).await,
             None => Credentials::default(),
@@ -204,7 +204,7 @@ impl Pulls {
     }
 
     /// Returns whether a task waits for an image with this name.
-    pub(super) fn is_pulling(&self, image: &str) -> bool {
+    pub(crate) fn is_pulling(&self, image: &str) -> bool {
         let running = self.running.lock();
         running
             .iter()
@@ -212,7 +212,7 @@ impl Pulls {
     }
 
     /// Loads an image with a digest from other nodes, unless this node has it. Asks no registry.
-    pub(super) async fn copy(&self, image: &str) -> Result<(), Failure> {
+    pub(crate) async fn copy(&self, image: &str) -> Result<(), Failure> {
         let registry = self.engine.registry();
         if self.check(image).is_ok() || registry.recognise(image).await && self.is_ready(image) {
             return Ok(());
@@ -367,7 +367,7 @@ impl Pulls {
     }
 
     /// Fails unless this node has an image with the files of all its layers.
-    pub(super) fn check(&self, image: &str) -> Result<(), Failure> {
+    pub(crate) fn check(&self, image: &str) -> Result<(), Failure> {
         let found = self.engine.images().resolve(image)?;
         let layers = self.engine.images().layers();
         if found.layers.iter().any(|layer| layers.is_lost(layer)) {
@@ -387,7 +387,7 @@ impl Pulls {
 }
 
 /// The logins that a manager on this node gives to other nodes for their tasks.
-pub(crate) struct HelperLogins(pub(crate) Registry);
+pub struct HelperLogins(pub Registry);
 
 impl FindLogin for HelperLogins {
     fn find_login<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {

@@ -13,7 +13,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const HANDOVER: Duration = Duration::from_secs(30);
 
 /// Runs until the agent ends. The caller may drop the future.
-pub(super) async fn run(engine: Engine, agent: AgentHandle) {
+pub(crate) async fn run(engine: Engine, agent: AgentHandle) {
     let networks = engine.networks().controller().clone();
     let mut session = agent.session();
     loop {

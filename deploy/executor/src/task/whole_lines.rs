@@ -8,7 +8,7 @@ use shoal_agent::executor::{LogItem, LogItems, LogLine};
 const LONGEST: usize = 16 * 1024;
 
 /// Returns the items with whole lines. Each line has the time of its last piece.
-pub(super) fn join(items: LogItems) -> LogItems {
+pub(crate) fn join(items: LogItems) -> LogItems {
     // The unfinished lines of standard output and standard error.
     let mut held: [Option<LogLine>; 2] = [None, None];
     let step = move |item| match item {

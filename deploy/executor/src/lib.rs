@@ -1,0 +1,16 @@
+//! Does a node's work for the cluster: it implements the agent's `Executor` with the engine.
+//!
+//! Begin with [`start_agent`], which starts every loop of this crate.
+
+mod executor;
+mod images;
+mod lifecycle;
+mod network;
+mod storage;
+mod task;
+
+pub use executor::Servers;
+pub use images::pulls::HelperLogins;
+pub use images::tags::EngineTags;
+pub use lifecycle::{remove_tasks, start_agent};
+pub use storage::disk::MinFree;
