@@ -40,6 +40,11 @@ fn the_context_of_the_api_leads_to_no_cycle() {
     assert_eq!(cycle, None);
 }
 
+#[test]
+fn modules_of_the_executor_form_no_cycle() {
+    assert_no_cycle("deploy/executor/src", "lifecycle", &[]);
+}
+
 /// Checks the crate in `src`. The module `hub` has many imports, which shows that the sources were
 /// understood. Imports of the `exempt` names from the crate's root do not count.
 fn assert_no_cycle(src: &str, hub: &str, exempt: &[&str]) {

@@ -18,10 +18,12 @@ use shoal_proto::id::NodeId;
 use crate::executor::{EngineExecutor, Servers};
 use crate::images::copies::Copies;
 use crate::images::exchange;
+use crate::images::pulls::Pulls;
+use crate::network::Networks;
 use crate::network::attachments::Attachments;
-use crate::network::host_network::HostWatch;
 use crate::network::probes;
 use crate::storage::disk::{DiskWatch, MinFree};
+use crate::task::{Shared, stop_and_remove};
 
 /// Starts an agent that runs its tasks on `engine`, and the loops around it. They end when `start.stop` is cancelled.
 /// Without `min_free_disk`, the node does not watch its disk.
@@ -32,19 +34,19 @@ pub fn start_agent(
     start: AgentStart,
 ) -> (AgentHandle, Arc<dyn Overlays>) {
     let entropy = start.options.entropy.clone();
-    let host = HostWatch::new(engine.networks().controller().clone(), &start);
-    let executor = EngineExecutor::new(
-        engine.clone(),
-        Arc::clone(&start.identity),
-        start.data_path_addr,
-        start.data_path_port,
-        Arc::clone(&host),
-        servers,
-    );
-    let (agent, handle) = Agent::new(start.options, Arc::new(executor.clone()));
-    executor.pulls().set_agent(handle.clone());
+    let networks = Arc::new(Networks::new(engine, &start));
+    let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&start.identity)));
+    let shared = Shared {
+        engine: engine.clone(),
+        node_id: start.identity.node_id(),
+        networks: Arc::clone(&networks),
+        pulls: Arc::clone(&pulls),
+    };
+    let executor = Arc::new(EngineExecutor::new(shared, servers));
+    let (agent, handle) = Agent::new(start.options, executor);
+    pulls.set_agent(handle.clone());
 
-    let attachments = Attachments::new(engine.clone(), handle.clone(), executor.held());
+    let attachments = Attachments::new(engine.clone(), handle.clone(), networks.held());
     engine.enter_cluster(Arc::clone(&attachments) as Arc<dyn ClusterNetworks>);
 
     let AgentStart { tracker, stop, .. } = start;
@@ -52,13 +54,13 @@ pub fn start_agent(
     tracker.spawn(agent.run(stop.clone()));
     let copies = Copies::new(
         engine.clone(),
-        executor.pulls(),
+        Arc::clone(&pulls),
         handle.clone(),
         start.identity.node_id(),
     );
     tracker.spawn(stop.clone().run_until_cancelled_owned(copies.run()));
     if let Some(min_free) = min_free_disk {
-        let disk = DiskWatch::new(engine.clone(), executor.pulls(), min_free);
+        let disk = DiskWatch::new(engine.clone(), pulls, min_free);
         tracker.spawn(stop.clone().run_until_cancelled_owned(disk.run()));
     }
     tracker.spawn(exchange::run(
@@ -69,14 +71,14 @@ pub fn start_agent(
         stop.clone(),
     ));
     tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
-    let watching = host.run(handle.clone());
+    let watching = Arc::clone(&networks.host).run(handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(watching));
     let probes = probes::run(engine.clone(), handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(probes));
     tracker.spawn(stop.run_until_cancelled_owned(labels));
 
     let overlays = EngineOverlays {
-        executor,
+        networks,
         attachments,
     };
     (handle, Arc::new(overlays))
@@ -84,13 +86,13 @@ pub fn start_agent(
 
 #[derive(Debug)]
 struct EngineOverlays {
-    executor: EngineExecutor,
+    networks: Arc<Networks>,
     attachments: Arc<Attachments>,
 }
 
 impl Overlays for EngineOverlays {
     fn set_data_path_addr(&self, addr: IpAddr) -> BoxFuture<'_, Result<(), Failure>> {
-        self.executor.set_data_path_addr(addr).boxed()
+        self.networks.set_data_path_addr(addr).boxed()
     }
 
     fn release_addresses(&self) -> BoxFuture<'_, ()> {
@@ -117,7 +119,7 @@ pub async fn remove_tasks(engine: &Engine) {
     engine.leave_cluster_networks().await;
     let tasks = engine.list_task_containers().into_iter();
     let removals = tasks.map(async |container| {
-        if let Err(failure) = crate::executor::stop_and_remove(engine, &container.id).await {
+        if let Err(failure) = stop_and_remove(engine, &container.id).await {
             tracing::warn!(
                 container = container.id,
                 error = failure.message,

@@ -21,10 +21,8 @@ use shoal_proto::spec::{
 use shoal_proto::template::{Source, TemplateError, Values};
 
 use super::host_ports;
+use crate::network::NetworkNames;
 pub(crate) use host::resource_labels;
-
-/// Driver and name of each cluster network that this node knows.
-pub(crate) type NetworkNames = BTreeMap<NetworkId, (String, String)>;
 
 /// Error for a task that cannot be translated into a container on this node.
 #[derive(Debug, thiserror::Error)]
