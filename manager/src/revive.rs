@@ -36,7 +36,7 @@ use shoal_kit::backoff::Backoff;
 use shoal_manager_core::recovery::{self, Survivor};
 use shoal_manager_core::store::Store;
 use shoal_proto::codec;
-use shoal_proto::error::{Failure, chain};
+use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
@@ -176,7 +176,9 @@ async fn read_state(options: &ManagerOptions) -> Result<(State, bool), Failure> 
         let opening = shoal_kit::blocking::run(move || open(&source));
         match opening.await.map_err(|error| internal(&error))? {
             Ok(opened) => break opened,
-            Err(failure) if attempts == OPENINGS => return Err(failure),
+            Err(failure) if attempts == OPENINGS || failure.kind != ErrorKind::Internal => {
+                return Err(failure);
+            }
             Err(_) => attempts += 1,
         }
 
@@ -252,6 +254,9 @@ fn open(options: &ManagerOptions) -> Result<(LogStore, State, bool), Failure> {
     let consent = options.raft_dir().join(CONSENT);
     let (log, is_complete) = match open(OnDamage::Fail) {
         Ok(log) => (log, true),
+        Err(error) if error.source.kind() != io::ErrorKind::InvalidData => {
+            return Err(internal(&error));
+        }
         Err(error) => match open(OnDamage::Salvage) {
             Ok(log) if consent.exists() => (log, false),
             Ok(_) => {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::bytes::Bytes;
 use shoal_manager_core::change::Object;
 use shoal_manager_core::dispatch::{Hub, Message as Assignments};
 use shoal_manager_core::store::Store;
@@ -76,7 +77,7 @@ struct Common {
     root_pem: String,
     renewal_spread_ms: u64,
     certificate_expiry_ms: u64,
-    image_policy: Vec<u8>,
+    image_policy: Bytes,
     level: u32,
     managers_differ: bool,
 }
@@ -95,7 +96,7 @@ impl Common {
                 root_pem: String::new(),
                 renewal_spread_ms: 0,
                 certificate_expiry_ms: 0,
-                image_policy: Vec::new(),
+                image_policy: Bytes::new(),
                 managers_differ: false,
                 level: store.level(),
             },
@@ -110,8 +111,8 @@ impl Common {
                 },
                 certificate_expiry_ms: millis(cluster.spec.node_cert_expiry),
                 image_policy: match &cluster.spec.image_policy {
-                    policy if policy.is_active() => codec::encode(policy),
-                    _ => Vec::new(),
+                    policy if policy.is_active() => codec::encode(policy).into(),
+                    _ => Bytes::new(),
                 },
                 level: store.level(),
             },
@@ -129,7 +130,7 @@ impl Common {
             root_pem: self.root_pem.clone(),
             renewal_spread_ms: self.renewal_spread_ms,
             certificate_expiry_ms: self.certificate_expiry_ms,
-            image_policy: self.image_policy.clone().into(),
+            image_policy: self.image_policy.clone(),
             level: self.level,
             managers_differ: self.managers_differ,
             answers_heartbeats: true,

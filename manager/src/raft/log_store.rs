@@ -56,7 +56,7 @@ const READ_LIMIT: usize = 2 << 20;
 pub struct OpenError {
     path: PathBuf,
     #[source]
-    pub(super) source: io::Error,
+    pub(crate) source: io::Error,
 }
 
 #[derive(Debug)]
