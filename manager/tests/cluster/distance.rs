@@ -132,7 +132,7 @@ async fn managers_far_apart_serve_and_replace_their_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn managers_at_twice_that_distance_do_so_too() {
+async fn in_long_runs_managers_at_twice_that_distance_do_so_too() {
     serves_and_replaces_its_leader(Line::delayed(300).cluster().await).await;
 }
 

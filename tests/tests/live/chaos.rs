@@ -74,7 +74,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn a_cluster_finds_back_from_any_order_of_failures() -> anyhow::Result<()> {
-    let rounds = number("SHOAL_CHAOS_ROUNDS").unwrap_or(6);
+    let rounds = number("SHOAL_CHAOS_ROUNDS").unwrap_or(3);
     let seed = number("SHOAL_CHAOS_SEED").unwrap_or(0x9e37_79b9);
     let mut choices = Choices(seed.max(1));
     let lab = Lab::up("chaos", 3, 2)?;

@@ -116,23 +116,29 @@ impl Cluster {
 
     /// Sends requests of all kinds from the old client to every manager.
     fn accepts_all_requests(&self, step: &str) -> anyhow::Result<()> {
-        for host in MANAGERS {
-            for line in REQUESTS {
-                let line = line
-                    .replace("NAME", &format!("{step}-{host}"))
-                    .replace("IMAGE", image::NAME);
-                let mut answer = self.request(host, &line)?;
-                until(30, "no planner changes the object", || {
-                    if answer.err.contains("out of sequence") {
-                        answer = self.request(host, &line)?;
-                        bail!("{}", answer.err);
-                    }
-                    Ok(())
-                })?;
-                answer
-                    .ok()
-                    .with_context(|| format!("step {step}: {line} on {host}"))?;
-            }
+        std::thread::scope(|scope| {
+            let clients =
+                MANAGERS.map(|host| scope.spawn(move || self.accepts_requests(host, step)));
+            clients.into_iter().try_for_each(finish)
+        })
+    }
+
+    fn accepts_requests(&self, host: &str, step: &str) -> anyhow::Result<()> {
+        for line in REQUESTS {
+            let line = line
+                .replace("NAME", &format!("{step}-{host}"))
+                .replace("IMAGE", image::NAME);
+            let mut answer = self.request(host, &line)?;
+            until(30, "nobody else changes the object", || {
+                if answer.err.contains("out of sequence") {
+                    answer = self.request(host, &line)?;
+                    bail!("{}", answer.err);
+                }
+                Ok(())
+            })?;
+            answer
+                .ok()
+                .with_context(|| format!("step {step}: {line} on {host}"))?;
         }
         Ok(())
     }

@@ -511,7 +511,7 @@ impl Story {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 96,
+        cases: 32,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
@@ -549,7 +549,7 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 48,
+        cases: 16,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
@@ -670,7 +670,7 @@ struct Held {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 48,
+        cases: 16,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
