@@ -8,7 +8,6 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Mutex;
 
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -166,7 +165,8 @@ pub fn unbind(path: &Path) -> io::Result<()> {
 /// namespaces. These copies would keep the namespaces alive after they are unbound.
 pub fn prepare_folder(folder: &Path) -> io::Result<()> {
     // The first containers may start together. A second mount would hide the namespaces in the first one.
-    static PREPARING: Mutex<()> = Mutex::new(());
+    #[expect(clippy::disallowed_types, reason = "a poisoned lock still excludes")]
+    static PREPARING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _preparing = PREPARING.lock();
 
     std::fs::create_dir_all(folder)?;
