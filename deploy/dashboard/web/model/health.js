@@ -67,20 +67,12 @@ export function urgentFirst(items, rate) {
  * @type {(summary: Summary, stacks: Stack[]) => Concern[]}
  */
 export function concerns({ Nodes, Services }, stacks) {
+  /** @type {(kind: string, id: string, Name: string, state: Health) => Concern} */
+  const concern = (kind, id, Name, state) => ({ kind, id, Name, health: state });
   const all = [
-    ...Nodes.map((one) => ({ kind: "node", id: one.ID, Name: one.Name, health: healthOf(one) })),
-    ...Services.map((one) => ({
-      kind: "service",
-      id: one.Name,
-      Name: one.Name,
-      health: healthOf(one),
-    })),
-    ...stacks.map((one) => ({
-      kind: "stack",
-      id: one.Name,
-      Name: one.Name,
-      health: stackHealth(one),
-    })),
+    ...Nodes.map((one) => concern("node", one.ID, one.Name, healthOf(one))),
+    ...Services.map((one) => concern("service", one.Name, one.Name, healthOf(one))),
+    ...stacks.map((one) => concern("stack", one.Name, one.Name, stackHealth(one))),
   ];
   const unsettled = all.filter((one) => isProblem(one.health) || one.health.tone === "busy");
   return urgentFirst(unsettled, (one) => one.health);
