@@ -13,7 +13,6 @@ use shoal_proto::stack::{Stack, StackSpec, StackState, StepPhase};
 use shoal_proto::time::Timestamp;
 
 use crate::swarm::model::{self, StackPhase, StackProgress};
-use crate::swarm::services;
 
 /// Returns `None` if the stack has neither a revision nor a service, and its last tasks have stopped.
 pub(super) fn stack(store: &Store, name: &str, now: Timestamp) -> Option<model::Stack> {
