@@ -17,6 +17,9 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, Failure>;
 
 pub(crate) type Response = http::Response<Body>;
 
+/// The result of a handler.
+pub(crate) type Answer = Result<Response, ApiError>;
+
 fn never(impossible: Infallible) -> Failure {
     match impossible {}
 }

@@ -14,11 +14,9 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Response, json};
+use crate::response::{Answer, json};
 use crate::swarm::access::Cluster;
 use crate::swarm::find;
-
-type Answer = Result<Response, ApiError>;
 
 /// Lists the entries of all managers, or of one node. A daemon without a manager lists its own.
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {

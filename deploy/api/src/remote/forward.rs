@@ -13,17 +13,14 @@ use shoal_proto::error::Failure;
 use super::splice;
 use crate::body::cut_short;
 use crate::context::Context;
-use crate::error::ApiError;
 use crate::hijack::{self, MULTIPLEXED_STREAM, RAW_STREAM};
 use crate::query;
 use crate::request::Request;
-use crate::response::{Body, Response, json};
+use crate::response::{Answer, Body, Response, json};
 use crate::routes::files::PATH_STAT;
 use crate::server::Upgrade;
 use crate::swarm::access::Cluster;
 use crate::swarm::find;
-
-type Answer = Result<Response, ApiError>;
 
 /// The headers of a node's response that reach the client.
 const PASSED: [HeaderName; 2] = [header::CONTENT_TYPE, PATH_STAT];

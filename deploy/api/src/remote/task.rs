@@ -8,10 +8,8 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::hijack::{self, RAW_STREAM};
 use crate::request::Request;
-use crate::response::Response;
+use crate::response::Answer;
 use crate::routes::{containers, exec, files};
-
-type Answer = Result<Response, ApiError>;
 
 /// Returns the id of the container that a task has on this node.
 pub(crate) fn container_of(context: &Context, task: &str) -> Result<String, ApiError> {

@@ -12,9 +12,7 @@ use crate::body::{RequestBody, cut_short};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json};
 
 pub(crate) async fn scan_image(context: Arc<Context>, request: Request) -> Answer {
     let software = context.engine.software(request.id()).await?;
@@ -36,12 +34,8 @@ pub(crate) async fn import(context: Arc<Context>, request: Request) -> Answer {
     let name = name_in(&request);
     let failed = |why: Failure| Failure::new(why.kind, format!("cannot import {name:?}: {why}"));
 
-    let change = context
-        .operations
-        .advisories
-        .import(chunks(request.body))
-        .await;
-    json(&change.map_err(failed)?)
+    let change = context.operations.advisories.import(chunks(request.body));
+    json(&change.await.map_err(failed)?)
 }
 
 pub(crate) async fn update(context: Arc<Context>, request: Request) -> Answer {
@@ -51,13 +45,8 @@ pub(crate) async fn update(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
-    json(
-        &context
-            .operations
-            .advisories
-            .remove(name_in(&request))
-            .await?,
-    )
+    let change = context.operations.advisories.remove(name_in(&request));
+    json(&change.await?)
 }
 
 pub(crate) async fn show_digest(context: Arc<Context>, _: Request) -> Answer {
@@ -65,13 +54,8 @@ pub(crate) async fn show_digest(context: Arc<Context>, _: Request) -> Answer {
 }
 
 pub(crate) async fn receive(context: Arc<Context>, request: Request) -> Answer {
-    json(
-        &context
-            .operations
-            .advisories
-            .receive(chunks(request.body))
-            .await?,
-    )
+    let change = context.operations.advisories.receive(chunks(request.body));
+    json(&change.await?)
 }
 
 /// Returns the parameter `name`, which is also the object in the audit log.

@@ -14,10 +14,8 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::hijack;
 use crate::request::Request;
-use crate::response::Response;
+use crate::response::Answer;
 use crate::server::{Grpc, Upgrade, serve_grpc};
-
-type Answer = Result<Response, ApiError>;
 
 /// Returns the function that answers gRPC requests by the builder.
 pub(crate) fn grpc_of(builder: &Builder) -> Grpc {

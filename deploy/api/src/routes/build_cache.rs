@@ -14,10 +14,8 @@ use super::images::byte_stream;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{self, Response, json as json_response};
+use crate::response::{self, Answer, json as json_response};
 use crate::version::ApiVersion;
-
-type Answer = Result<Response, ApiError>;
 
 /// Returns the entries of the cache for `/system/df`.
 pub(super) async fn list(context: &Context, version: ApiVersion) -> Result<Value, ApiError> {

@@ -8,9 +8,7 @@ use shoal_engine::checkpoint::CheckpointCreate;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json, no_content};
 
 fn check_experimental(context: &Context) -> Result<(), ApiError> {
     match context.facts.load().experimental {

@@ -17,9 +17,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Response, empty};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty};
 
 /// Parameters that are copied to options of the frontend.
 const COPIED: [(&str, &str); 13] = [

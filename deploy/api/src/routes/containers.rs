@@ -21,9 +21,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::gate;
 use crate::request::{Request, decode_value};
-use crate::response::{Response, empty, json, json_status, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json, json_status, no_content};
 
 pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;

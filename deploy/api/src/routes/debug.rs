@@ -13,9 +13,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{self, Response, json as json_response};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{self, Answer, json as json_response};
 
 const INDEX: &str = "\
     /debug/vars: command line and process\n/debug/pprof/goroutine: what threads and containers \

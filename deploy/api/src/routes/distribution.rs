@@ -56,11 +56,8 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
 
 fn note(context: &Context, answer: Answer) {
     if let Some(manager) = context.node.manager() {
-        context
-            .operations
-            .admission
-            .answers
-            .note(answer, manager.now());
+        let answers = &context.operations.admission.answers;
+        answers.note(answer, manager.now());
     }
 }
 

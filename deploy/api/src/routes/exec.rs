@@ -15,9 +15,7 @@ use crate::error::ApiError;
 use crate::gate;
 use crate::hijack;
 use crate::request::Request;
-use crate::response::{Response, empty, json, json_status};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json, json_status};
 
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let mut body: ExecCreate = request.json().await?;

@@ -14,9 +14,7 @@ use super::images::byte_stream;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{self, Response, empty, json, json_status};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{self, Answer, Response, empty, json, json_status};
 
 /// Header that describes the requested path, as JSON in base64.
 pub(crate) const PATH_STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");

@@ -26,9 +26,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::gate;
 use crate::request::Request;
-use crate::response::{self, Response, empty, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{self, Answer, Response, empty, json};
 
 pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;

@@ -13,12 +13,10 @@ use shoal_proto::error::{ErrorKind, Failure};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json, json_status, no_content};
+use crate::response::{Answer, empty, json, json_status, no_content};
 use crate::swarm::access::Cluster;
 use crate::swarm::networks as cluster_networks;
 use crate::swarm::networks::ServiceInfo;
-
-type Answer = Result<Response, ApiError>;
 
 /// Returns the cluster for reading, or `None` if this node is not a manager.
 async fn cluster(context: &Context) -> Option<Cluster> {

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json};
+use crate::response::{Answer, json};
 use crate::router::{Route, route};
-
-type Answer = Result<Response, ApiError>;
 
 pub(super) fn routes() -> Vec<Route<Context>> {
     vec![

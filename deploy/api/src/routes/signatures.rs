@@ -10,9 +10,7 @@ use shoal_signature::PublicKey;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json};
 
 pub(crate) async fn search(context: Arc<Context>, request: Request) -> Answer {
     let key = PublicKey::from_base64(request.query.text("key"))

@@ -13,11 +13,9 @@ use crate::error::ApiError;
 use crate::hijack::{self, channel, content_type};
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{self, Response, json};
+use crate::response::{self, Answer, json};
 use crate::stdcopy::{self, Channel};
 use crate::websocket;
-
-type Answer = Result<Response, ApiError>;
 
 /// Waits until a container meets the condition that the request names, such as `next-exit`. The
 /// head of the response is sent at once, so that the client knows that the wait has begun. The body

@@ -25,10 +25,8 @@ use super::images::byte_stream;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json, stream};
+use crate::response::{Answer, json, stream};
 use crate::swarm::access::Cluster;
-
-type Answer = Result<Response, ApiError>;
 
 const PASSPHRASE: &str = "x-shoal-passphrase";
 

@@ -21,11 +21,9 @@ use crate::error::ApiError;
 use crate::gate;
 use crate::outputs;
 use crate::request::Request;
-use crate::response::{self, Response, json as json_response};
+use crate::response::{self, Answer, json as json_response};
 use crate::swarm;
 use crate::version::ApiVersion;
-
-type Answer = Result<Response, ApiError>;
 
 pub(super) async fn ping(context: Arc<Context>, _: Request) -> Answer {
     let status = context.node.status();

@@ -13,11 +13,9 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::remote::target;
 use crate::request::Request;
-use crate::response::{Response, json};
+use crate::response::{Answer, json};
 use crate::swarm::access::Cluster;
 use crate::swarm::find;
-
-type Answer = Result<Response, ApiError>;
 
 pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;

@@ -9,9 +9,7 @@ use shoal_engine::model::volume::VolumeCreate;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::{Request, decode_value};
-use crate::response::{Response, json, json_status, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json, json_status, no_content};
 
 pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let filters = request.query.filters()?;

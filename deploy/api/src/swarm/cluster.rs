@@ -13,9 +13,7 @@ use super::{convert, gate, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json};
 
 const MEMBER: &str = "\
     This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join \

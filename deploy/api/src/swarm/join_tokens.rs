@@ -13,11 +13,8 @@ use super::access::Cluster;
 use super::cluster::no_cluster;
 use super::{convert, model};
 use crate::context::Context;
-use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json, json_status, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json, json_status, no_content};
 
 fn token_json(token: &LimitedToken) -> model::LimitedToken {
     let spec = &token.spec;

@@ -42,11 +42,9 @@ use crate::error::ApiError;
 use crate::hijack::content_type;
 use crate::log_origins::Origins;
 use crate::request::Request;
-use crate::response::{self, Response};
+use crate::response::{self, Answer};
 use crate::routes::streams::log_options;
 use crate::{hijack, stdcopy};
-
-type Answer = Result<Response, ApiError>;
 
 /// Maximum number of lines that are queued for a client that reads slowly.
 const QUEUE: usize = 64;

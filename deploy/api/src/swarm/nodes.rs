@@ -12,9 +12,7 @@ use super::{convert, find, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json};
 
 fn passes(node: &Node, filters: &Filters) -> bool {
     let hostname = node

@@ -16,9 +16,7 @@ use crate::access::{Caller, hide};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json, json_status, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json, json_status, no_content};
 
 /// An object whose data is mounted into containers: a secret or a config.
 pub(crate) trait Payload: Sized + Send + Sync + 'static {

@@ -18,9 +18,7 @@ use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json};
 
 /// Checks the level here, because an older leader could not even decode the request.
 async fn open(context: &Context) -> Result<Cluster, ApiError> {

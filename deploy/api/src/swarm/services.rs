@@ -28,9 +28,7 @@ use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, empty, json, json_status};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, empty, json, json_status};
 
 /// Longest time that the answer to an update waits for the leader to begin it.
 const UPDATE_START_LIMIT: Duration = Duration::from_secs(1);

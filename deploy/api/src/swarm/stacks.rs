@@ -20,9 +20,7 @@ use super::model;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json};
 
 /// Longest time that a request waits for news of a stack.
 const LONGEST_WAIT: Duration = Duration::from_secs(20);

@@ -19,9 +19,7 @@ use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json};
 
 const FILTERS: &[&str] = &[
     "_up-to-date",

@@ -14,9 +14,7 @@ use super::{convert, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
-use crate::response::{Response, json, json_status, no_content};
-
-type Answer = Result<Response, ApiError>;
+use crate::response::{Answer, json, json_status, no_content};
 
 const NO_LISTENER: &str = "\
     this manager has no TLS listener on which a user could connect: start its daemon with \
