@@ -89,6 +89,13 @@ run_tests() {
   skip_the_impossible
   whole nextest run --cargo-quiet --color never --filterset "$selected" 2>&1 | tee "$log" || status=$?
   count "$log" "$status"
+  # After a failure, its output has to stay at the end.
+  ((status)) || list_slowest "$log"
+}
+
+list_slowest() {
+  say "the slowest tests"
+  sed -nE 's/^ *PASS \[ *([0-9]+)\.[0-9]+s\] \([^)]*\)/\1 s/p' "$1" | sort -rn | sed -n 1,20p
 }
 
 # Cargo repeats the warnings of a build that is up to date.
