@@ -35,19 +35,20 @@ fn grow(root: &Directory, size: usize) {
     }
     // Bytes that differ, because some file systems store no zeros and compress repetitions.
     let mut state = 1_u64;
-    let bytes: Vec<u8> = std::iter::repeat_with(|| {
+    let words: Vec<_> = std::iter::repeat_with(|| {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()[0]
+        state.to_le_bytes()
     })
-    .take(size)
+    .take(size.div_ceil(8))
     .collect();
     // A smaller file stays if the disk has no space for this one.
     let new = OsStr::new("reserve.new");
     let write = || {
         root.remove_tree(new)?;
-        root.create_file(new, 0o600)?.write_all(&bytes)?;
+        root.create_file(new, 0o600)?
+            .write_all(words.as_flattened())?;
         root.rename(new, root, name)
     };
     if let Err(error) = write() {
