@@ -106,7 +106,7 @@ async fn five_managers_live_with_two_dead_and_say_so_with_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seven_managers_live_with_three_dead_and_say_so_with_four() {
+async fn in_long_runs_seven_managers_live_with_three_dead_and_say_so_with_four() {
     live_with_a_minority_dead(7).await;
 }
 

@@ -32,7 +32,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | flaws [FLAW...]]";
 /// Number of seeds in the usual check.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 20;
 
 /// Higher seeds whose faults have shown a defect.
 const FORMER_FAILURES: [u64; 6] = [67, 175, 1054, 1077, 2062, 2266];

@@ -129,9 +129,19 @@ fn outcome(case: Case) -> (&'static str, u64, u64) {
 }
 
 #[test]
-fn every_update_ends_as_its_settings_say() {
+fn updates_end_as_their_settings_say() {
+    // The step is prime, so the sample has every value of each setting.
+    check_cases(7);
+}
+
+#[test]
+fn in_long_runs_every_update_ends_as_its_settings_say() {
+    check_cases(1);
+}
+
+fn check_cases(step: usize) {
     let mut wrong = Vec::new();
-    for case in (0..).map_while(case) {
+    for case in (0..).step_by(step).map_while(case) {
         let (state, new, old) = outcome(case);
         let (expected, least_old) = match case.action {
             FailureAction::Pause => ("paused", SLOTS - 1),
