@@ -195,6 +195,8 @@ ids! {
     ConfigId,
     /// Id of a stack. It follows from the name.
     StackId,
+    /// Id of a named local volume. All its copies share it; namesakes on other nodes have other ids.
+    VolumeId,
 }
 
 /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.

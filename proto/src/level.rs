@@ -99,6 +99,8 @@ pub enum Feature {
     Interruptions,
     /// A node that was down keeps the tasks whose replacements have not started.
     ReturningNodes,
+    /// The store knows the named local volumes, and nodes move them.
+    Volumes,
 }
 
 impl Feature {
@@ -142,7 +144,8 @@ impl Feature {
             | Self::Listening
             | Self::StopDelay
             | Self::Interruptions
-            | Self::ReturningNodes => 4,
+            | Self::ReturningNodes
+            | Self::Volumes => 4,
         }
     }
 

@@ -36,6 +36,7 @@ pub mod task_state;
 pub mod template;
 pub mod text;
 pub mod time;
+pub mod volume;
 pub mod vulnerability;
 mod wire_codec;
 

@@ -1,0 +1,134 @@
+//! What managers and nodes tell each other about named local volumes.
+//!
+//! ## Design notes
+//! Both directions carry whole states, so a lost message, a new leader or a restarted daemon needs no special handling.
+//! Sizes, lists of files and progress are not here, because they stay out of raft.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, VolumeId};
+
+/// Identifies the data of a copy. A node stores the mark beside the copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Mark {
+    pub id: VolumeId,
+    /// Rises whenever another copy becomes the current one.
+    pub epoch: u64,
+}
+
+/// The leader's order about one volume for one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeRecord {
+    pub name: String,
+    /// Mark of the current copy.
+    pub mark: Mark,
+    pub duty: Duty,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Duty {
+    /// The node has the current copy, and keeps it open.
+    Hold {
+        origin: Origin,
+        /// Whether a service needs the volume or has left data in it. Prunes then spare it.
+        is_needed: bool,
+    },
+    /// The node has the current copy, and lets the peer read it. It closes the copy before the last pass.
+    Send(Transfer),
+    /// The node loads the volume from the peer into a hidden copy.
+    Receive(Transfer),
+    /// Another node has confirmed the current copy, so this node hides its own for a week.
+    Retire,
+    /// Another copy is current or may be. This one stays closed and untouched.
+    Close,
+}
+
+/// The way to the current copy for a node that has no copy with the record's mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    /// No data is expected. A task may create the volume, and an unmarked volume of this name gets the mark.
+    New,
+    /// The unmarked volume of this name gets the mark. Without one, tasks wait.
+    Unmarked,
+    /// The whole copy of this epoch gets the mark and the name, even if it is hidden. Without one, tasks wait.
+    Copy { epoch: u64 },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub peer: NodeId,
+    /// `None` until the peer has reported its address.
+    pub peer_addr: Option<IpAddr>,
+    /// Differs for each try to move the volume, so the results of an earlier try never count.
+    pub attempt: u64,
+    /// Whether the tasks have stopped, and the last pass is due.
+    pub is_last_pass: bool,
+    /// `None` if there is no limit.
+    pub bytes_per_second: Option<u64>,
+}
+
+/// All named volumes of the driver `local` on a node, with its hidden copies.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeReport {
+    /// Version of the store whose records the node had acted on before it looked at its disk.
+    pub seen_version: u64,
+    pub copies: Vec<CopyReport>,
+    pub transfers: Vec<TransferReport>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyReport {
+    pub name: String,
+    /// `None` until the node has got a record for the volume.
+    pub mark: Option<Mark>,
+    pub state: CopyState,
+    pub storage: Storage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyState {
+    Open,
+    /// No container can start with the volume.
+    Closed,
+    /// Hidden, and not known to be whole. It has the mark of its source.
+    Partial,
+    /// Hidden, flushed, and equal to its closed source, whose mark it has.
+    Verified {
+        attempt: u64,
+    },
+    /// Hidden and whole, but outdated.
+    Retired,
+    /// A user has removed the volume. The node remembers that while it has a record, because a volume that is
+    /// merely missing was not given up.
+    Removed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Storage {
+    /// A folder below the data root. Only such a volume can move.
+    #[default]
+    Folder,
+    /// A device or another folder of the node, which the volume's options name.
+    Mounted,
+    /// NFS or the like, which ties no task to the node.
+    Shared,
+}
+
+/// The result of a node's part in a move. There is none while a pass runs, and [`CopyState::Verified`] ends the last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferReport {
+    pub id: VolumeId,
+    pub attempt: u64,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The target has all that it can get while the tasks run.
+    CaughtUp,
+    /// The text is the reason, for users.
+    Failed(String),
+}
