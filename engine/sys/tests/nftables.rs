@@ -5,13 +5,14 @@
     reason = "a live test runs many steps in the same network namespace"
 )]
 
-use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr};
+use std::cell::OnceCell;
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Child, Stdio};
 
 use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::{Family, NetlinkSocket};
-use shoal_engine_sys::netns::Namespace;
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack, link};
+use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Table, Verdict,
     Verified, foreign,
@@ -674,4 +675,36 @@ fn a_chain_that_cannot_be_changed_does_not_keep_others_from_it() {
         owner.wait().unwrap();
     })
     .unwrap();
+}
+
+#[test]
+fn a_new_connection_from_the_port_of_a_forgotten_one_stays() {
+    let test = || {
+        let mut links = NetlinkSocket::open(Family::Route).unwrap();
+        assert!(links.batch(&[link::set_up(1)])[0].is_ok());
+        netns::write_setting("ipv4/ip_local_port_range", "40000 40000").unwrap();
+        let rules = "table ip t { chain c { type nat hook output priority -100; \
+            dnat to numgen inc mod 2 map { 0: 127.0.0.2, 1: 127.0.0.3 }; }; }";
+        nft(&["-f", "-"], rules);
+        let server = TcpListener::bind("0.0.0.0:80").unwrap();
+        let mut socket = NetlinkSocket::open(Family::Netfilter).unwrap();
+
+        // The server closes first, so the client's port is free at once.
+        let mut old = TcpStream::connect("127.0.0.9:80").unwrap();
+        drop(server.accept().unwrap());
+        old.read_to_end(&mut Vec::new()).unwrap();
+        drop(old);
+
+        // The choice lies between the kernel's list and the removal.
+        let new = OnceCell::new();
+        let chosen = conntrack::forget(&mut socket, |connection| {
+            new.get_or_init(|| TcpStream::connect("127.0.0.9:80").unwrap());
+            connection.answers_from == ip("127.0.0.2")
+        });
+        assert_eq!(chosen.unwrap(), 1);
+        let left = conntrack::forget(&mut socket, |one| one.answers_from == ip("127.0.0.3"));
+        assert_eq!(left.unwrap(), 1);
+        assert_eq!(conntrack::forget(&mut socket, |_| true).unwrap(), 0);
+    };
+    Namespace::create(test).unwrap();
 }

@@ -53,11 +53,13 @@ pub fn forget(
             continue;
         }
 
+        // A client may have used its port again since the list. The new connection then has the same original tuple,
+        // and mostly the same id, which is a hash of that tuple and a place in memory. Only its server differs.
         let mut request = Request::new(IPCTNL_MSG_CT_DELETE, 0, "remove a tracked connection")
             .body(&[message.body[0], 0, 0, 0]);
         for (kind, value) in attributes(attrs) {
             match kind {
-                CTA_TUPLE_ORIG => request.put_nest(kind, |tuple| tuple.put_raw(value)),
+                CTA_TUPLE_REPLY => request.put_nest(kind, |tuple| tuple.put_raw(value)),
                 CTA_ID => request.put(kind, value),
                 _ => {}
             }
