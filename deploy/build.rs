@@ -30,6 +30,14 @@ fn main() {
         "cargo::rustc-env=SHOAL_BUILD_TIME={}",
         build_time().unwrap_or_default()
     );
+
+    // Tests start the unoptimised program many thousand times, and each start would relocate 650,000 addresses.
+    // A fixed address helps attackers, so a release never has one.
+    println!("cargo::rerun-if-env-changed=SHOAL_NO_PIE");
+    let is_debug = std::env::var("PROFILE").is_ok_and(|profile| profile == "debug");
+    if is_debug && std::env::var_os("SHOAL_NO_PIE").is_some() {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 /// Returns the `.git` folder of the checkout that contains this file.

@@ -6,7 +6,7 @@ passed=0 failed=0 skips=()
 # Builds every program and test with clippy as the compiler, because a separate run of clippy would
 # analyse each crate again. It always selects all crates: another selection has other features of the
 # dependencies, and cargo would compile everything again.
-whole() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --locked; }
+whole() { SHOAL_NO_PIE=1 RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --locked; }
 
 build() {
   need_compilers
