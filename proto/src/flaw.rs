@@ -80,6 +80,8 @@ flaws! {
     ForgottenCompletions,
     /// A drain stops all tasks of its node at once (moby#34139).
     HastyDrain,
+    /// A task starts without waiting for the current copy of its volume.
+    EmptyStart,
 }
 
 impl Flaw {
