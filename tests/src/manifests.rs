@@ -22,6 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-kit", "shoal-manager", "shoal-agent"],
     ),
     ("shoal-engine-sys", &[]),
+    ("shoal-copier", &["shoal-engine-sys"]),
     (
         "shoal-model",
         &["shoal-proto", "shoal-kit", "shoal-engine-sys"],

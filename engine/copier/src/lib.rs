@@ -1,0 +1,29 @@
+//! Makes a folder equal to another one, over a reliable byte stream.
+//!
+//! One side calls [`send()`], and the other [`receive()`]. Each pass takes a stream of its own:
+//! 1. The sender lists its files. The receiver compares that list with its folder, and checks its space.
+//! 2. The receiver asks for each file that may differ, with the hashes of the blocks that it has. The sender
+//!    answers with the other blocks. No request waits for an answer.
+//! 3. The receiver flushes its disk. In the last pass, both sides list their files again, and compare digests.
+//!
+//! ## Design notes
+//! - The receiver patches its folder in place. After an interruption, the next pass reads the files that have
+//!   arrived, so no journal is needed. `receive/known.rs` tells when a file is not read.
+//! - Lists stay on disk. Memory grows with the largest folder, with hard links, and by some bytes for each file.
+//! - Containers control the source, and the sender may lie. `tree.rs` keeps both sides inside their folders.
+
+mod blocks;
+mod connection;
+mod control;
+mod error;
+mod inode;
+pub mod message;
+mod receive;
+mod send;
+mod tree;
+mod walk;
+
+pub use control::{Control, Pass, Progress};
+pub use error::Error;
+pub use receive::{Summary, Target, receive};
+pub use send::{Source, send};

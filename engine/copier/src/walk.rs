@@ -1,0 +1,139 @@
+//! Lists a tree that may change meanwhile.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+
+use aws_lc_rs::digest;
+use prost::Message;
+use rustix::fs::{FileType, StatxAttributes, makedev};
+use shoal_engine_sys::fs::link_text;
+
+use crate::blocks::PAGE_BYTES;
+use crate::control::Control;
+use crate::error::{Context, Error};
+use crate::inode::Inode;
+use crate::message::{Entry, Metadata, Stamp};
+use crate::tree::{MAX_PATH_BYTES, Tree, unless_gone};
+
+pub(crate) struct Walk<'a> {
+    tree: Tree,
+    control: &'a Control,
+    path: Vec<u8>,
+    /// The names to visit, last first, each with the length of its folder's path.
+    waiting: Vec<(usize, Vec<u8>)>,
+    /// The first path of each file with hard links, by device and inode.
+    first_paths: HashMap<(u64, u64), Vec<u8>>,
+    stamps: DefaultHasher,
+}
+
+impl<'a> Walk<'a> {
+    pub(crate) fn new(root: &Path, control: &'a Control) -> Result<Self, Error> {
+        Ok(Self {
+            tree: Tree::open(root)?,
+            control,
+            path: Vec::new(),
+            waiting: vec![(0, Vec::new())],
+            first_paths: HashMap::new(),
+            stamps: DefaultHasher::new(),
+        })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Option<Entry>, Error> {
+        while let Some((length, name)) = self.waiting.pop() {
+            self.control.check()?;
+            self.path.truncate(length);
+            if length > 0 {
+                self.path.push(b'/');
+            }
+            self.path.extend(name);
+
+            if let Some(entry) = unless_gone(self.visit()).cannot("copy", &self.path)? {
+                entry.stamp.hash(&mut self.stamps);
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Walks to the end, and returns the digest of the paths and their metadata.
+    pub(crate) fn digest(&mut self) -> Result<Vec<u8>, Error> {
+        let mut digest = digest::Context::new(&digest::SHA256);
+        while let Some(entry) = self.next()? {
+            digest.update(&entry.path.encode_length_delimited_to_vec());
+            digest.update(&entry.metadata.encode_length_delimited_to_vec());
+        }
+        Ok(digest.finish().as_ref().to_vec())
+    }
+
+    /// Returns a hash of the stamps so far. It differs between two walks if a file has changed.
+    pub(crate) fn stamps(&self) -> u64 {
+        self.stamps.finish()
+    }
+
+    fn visit(&mut self) -> io::Result<Entry> {
+        if self.path.len() > MAX_PATH_BYTES {
+            return Err(io::Error::other("its path exceeds 64 KiB: shorten it"));
+        }
+
+        let mut entry = describe(&mut self.tree, &self.path)?;
+        if entry.is_folder() {
+            let mut children = self.tree.folder(&self.path)?.entries()?;
+            children.sort_unstable_by(|one, other| other.name.cmp(&one.name));
+            // A name that is replaced during the reading can appear twice.
+            children.dedup_by(|one, other| one.name == other.name);
+            let names = children.into_iter().map(|child| child.name.into_vec());
+            self.waiting
+                .extend(names.map(|name| (self.path.len(), name)));
+        } else if entry.has_hard_links {
+            let first = self
+                .first_paths
+                .entry((entry.stamp.device, entry.stamp.inode));
+            let first = first.or_insert_with(|| self.path.clone());
+            if *first != self.path {
+                entry.metadata.first_path = Some(first.clone());
+                entry.allocated_bytes = 0;
+            }
+        }
+        Ok(entry)
+    }
+}
+
+/// Returns the entry of one path, as if it were the first name of its file.
+pub(crate) fn describe(tree: &mut Tree, path: &[u8]) -> io::Result<Entry> {
+    let (folder, name) = tree.locate(path)?;
+    let inode = Inode::Named(folder, name);
+    let status = inode.status()?;
+    if !path.is_empty() && status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+        return Err(io::Error::other("it is a mount point: unmount it first"));
+    }
+
+    let mut metadata = Metadata {
+        mode: status.stx_mode.into(),
+        uid: status.stx_uid,
+        gid: status.stx_gid,
+        modified: status.stx_mtime.into(),
+        device_number: makedev(status.stx_rdev_major, status.stx_rdev_minor),
+        attributes: inode.attributes()?,
+        ..Metadata::default()
+    };
+    let kind = FileType::from_raw_mode(metadata.mode);
+    match kind {
+        FileType::RegularFile => metadata.size = status.stx_size,
+        // Through a handle, a file that is no longer a link counts as missing.
+        FileType::Symlink => metadata.link_text = link_text(folder.open_name(name)?)?.into_vec(),
+        _ => {}
+    }
+
+    let filled_bytes = metadata.size.next_multiple_of(PAGE_BYTES as u64);
+    Ok(Entry {
+        path: path.to_vec(),
+        metadata,
+        stamp: Stamp::from(&status),
+        accessed: status.stx_atime.into(),
+        allocated_bytes: status.stx_blocks.saturating_mul(512).min(filled_bytes),
+        has_hard_links: status.stx_nlink > 1 && kind != FileType::Directory,
+    })
+}
