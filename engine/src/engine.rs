@@ -106,7 +106,7 @@ pub(crate) struct Inner {
     pub(crate) stopping: CancellationToken,
     /// Lock file that keeps a second daemon from using the same data root.
     lock: Mutex<Option<File>>,
-    id: String,
+    pub(crate) id: String,
 }
 
 impl std::fmt::Debug for Inner {

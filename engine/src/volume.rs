@@ -70,7 +70,7 @@ const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Name of the directory that holds a volume's data.
 const DATA: &str = "_data";
-/// Folder beside the data, from which an image's files fill the volume.
+/// Folder beside the data, which a crash of release 0.3 may have left.
 const STAGE: &str = "filling";
 
 /// Name of the file that holds a volume's record.
@@ -451,11 +451,6 @@ impl VolumeStore {
         self.inner
             .held()
             .push((name.to_owned(), container.to_owned()));
-    }
-
-    /// Returns the place beside a volume's data where an image's files are collected before they fill it.
-    pub(crate) fn stage(&self, name: &str) -> PathBuf {
-        self.inner.data_path(name).with_file_name(STAGE)
     }
 
     /// Ends the protection of [`Self::hold`].

@@ -32,6 +32,31 @@ model! {
     }
 }
 
+impl Volume {
+    /// Returns a warning if this existing volume has other options than the wanted ones. The warning shows no values,
+    /// because they may contain passwords.
+    pub fn ignored_options(&self, wanted: &BTreeMap<String, String>) -> Option<String> {
+        let none = BTreeMap::new();
+        // Only the node that has created the volume of a plugin knows its options.
+        let present = self
+            .options
+            .as_ref()
+            .or((self.driver == "local").then_some(&none))?;
+        let keys = wanted
+            .keys()
+            .chain(present.keys().filter(|key| !wanted.contains_key(*key)));
+        let differing = keys.filter(|key| wanted.get(*key) != present.get(*key));
+        let differing = Vec::from_iter(differing.map(String::as_str)).join(", ");
+
+        (!differing.is_empty()).then(|| {
+            format!(
+                "the volume {} exists and keeps its old options ({differing}): choose another name, or remove the volume first",
+                self.name
+            )
+        })
+    }
+}
+
 /// Usage of a volume. A value of -1 means unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -67,7 +67,8 @@ pub(crate) async fn create(
         .map_err(|error| Failure::internal(&error))
         .and_then(|made| made)
     {
-        Ok(container) => {
+        Ok((container, of_volumes)) => {
+            warnings.extend(of_volumes);
             inner.containers.insert(&id, Arc::clone(&container));
             inner.volumes.release(&id);
             super::tell(inner, &container, "create", &[]);
@@ -334,9 +335,9 @@ fn reserve(inner: &Arc<Inner>, name: Option<String>, id: &str) -> Result<String,
     inner.containers.reserve(&name, id).map(|()| name)
 }
 
-/// Performs all steps of a creation that write to the disk, and undoes them on failure. Blocks.
+/// Performs all steps of a creation that write to the disk, and undoes them on failure. Also returns warnings. Blocks.
 #[tracing::instrument(level = "debug", skip_all)]
-fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failure> {
+fn make(inner: &Arc<Inner>, mut record: Record) -> Result<(Arc<Container>, Vec<String>), Failure> {
     let mut undo = Undo {
         inner,
         id: record.id.clone(),
@@ -367,7 +368,7 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
         })?;
 
     prepare_snapshots(inner, &record)?;
-    make_volumes(inner, &mut record, &mut undo.volumes)?;
+    let warnings = make_volumes(inner, &mut record, &mut undo.volumes)?;
     let files = std::mem::take(&mut record.internal.files);
     record.files = files::write_secrets(
         &inner.files_folder(&record.id),
@@ -383,7 +384,7 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
 
     let container = Container::new(record, folder);
     container.is_pristine.store(true, Ordering::SeqCst);
-    Ok(container)
+    Ok((container, warnings))
 }
 
 /// Creates the root file system and the mounted images of a container, unless they exist. Blocks.
@@ -437,12 +438,13 @@ impl Drop for Undo<'_> {
 }
 
 /// Creates missing volumes, and copies the image's files into volumes that are empty. Adds the
-/// names of the volumes that it creates to `made`.
+/// names of the volumes that it creates to `made`, and returns warnings.
 fn make_volumes(
     inner: &Arc<Inner>,
     record: &mut Record,
     made: &mut Vec<String>,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
     let id = record.id.clone();
     for mount in record
         .mounts
@@ -463,6 +465,9 @@ fn make_volumes(
         if !existed && (volume.driver == LOCAL || mount.anonymous) {
             made.push(volume.name.clone());
         }
+        if let Some(options) = mount.volume_options.as_ref().filter(|all| !all.is_empty()) {
+            warnings.extend(volume.ignored_options(options));
+        }
         mount.volume = volume.name;
         mount.source = volume.mountpoint;
         mount.driver = volume.driver;
@@ -475,22 +480,16 @@ fn make_volumes(
         let destination = Path::new(&mount.destination);
         let copies = !mount.no_copy && !super::mounts::is_covered(mount, &record.host_config);
         if copies && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
-            let stage = is_local.then(|| inner.volumes.stage(&mount.volume));
-            fill_volume(inner, &id, mount, stage.as_deref())?;
+            fill_volume(inner, &id, mount)?;
         }
     }
 
-    Ok(())
+    Ok(warnings)
 }
 
-fn fill_volume(
-    inner: &Arc<Inner>,
-    id: &str,
-    mount: &MountRecord,
-    stage: Option<&Path>,
-) -> Result<(), Failure> {
+fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
-    let filled = fills::fill(inner, id, mount, &directory, stage);
+    let filled = fills::fill(inner, id, mount, &directory);
     let unmounted = inner.volumes.unmount(&mount.volume, id);
     filled.and(unmounted)
 }

@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use shoal_image::Digest;
 use shoal_proto::error::Failure;
 
 use super::record::MountRecord;
@@ -17,18 +18,17 @@ pub(super) fn fill(
     id: &str,
     mount: &MountRecord,
     directory: &Path,
-    stage: Option<&Path>,
 ) -> Result<(), Failure> {
     let fill = |directory: &Path| {
         let _turn = inner.fills.turn(&mount.volume);
-        let is_empty =
-            std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
-        match is_empty {
-            true => inner
-                .snapshots
-                .copy_up(id, Path::new(&mount.destination), directory, stage),
-            false => Ok(()),
-        }
+        // Other nodes, and other volumes of this node, may lead to the same storage.
+        let stage = Digest::of(format!("{} {}", inner.id, mount.volume).as_bytes()).hex();
+        let path = Path::new(&mount.destination);
+        let copied = inner.snapshots.copy_up(id, path, directory, &stage[..16]);
+        copied.map_err(|failure| {
+            let advice = format!("the option nocopy mounts {} without them", mount.volume);
+            Failure::new(failure.kind, format!("{failure} ({advice})"))
+        })
     };
     match &*mount.subpath {
         "" => fill(directory),

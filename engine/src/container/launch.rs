@@ -256,7 +256,7 @@ fn volume_source(
         && !mount.no_copy
         && record.state.phase == super::lifecycle::Phase::Created
     {
-        super::fills::fill(inner, id, mount, &root, None)?;
+        super::fills::fill(inner, id, mount, &root)?;
     }
 
     let attributes = [

@@ -38,7 +38,7 @@ impl VolumeStore {
         if self.driver_of(name).is_none()
             && name::check(name).is_ok()
             && !self.has_folder(name)
-            && let Some(driver) = self.inner.plugins.search(name)
+            && let Some(driver) = self.inner.plugins.search(name)?
         {
             self.reserve(name, &driver)?.adopt()?;
         }

@@ -24,6 +24,8 @@ use super::discovery;
 pub(super) const CHANGE_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit of a call for which the users of other drivers may wait, too.
 pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(2);
+/// Time limit of the search for an unknown name, as in dockerd.
+pub(super) const SEARCH_LIMIT: Duration = Duration::from_secs(60);
 /// Largest number of threads that wait for changes by one plugin. The engine has 512 for all blocking work.
 const MAX_CALLERS: usize = 128;
 const MAX_ANSWER_BYTES: usize = 16 << 20;
@@ -38,6 +40,9 @@ pub(super) enum CallError {
     /// The plugin has not received the call.
     #[error("cannot be reached: {0}")]
     Unreachable(String),
+    /// The plugin runs, but has not received the call.
+    #[error("is not ready: {0}")]
+    Unready(String),
     /// The plugin may have carried the call out.
     #[error("gave no valid answer: {0}")]
     Unanswered(String),
@@ -116,8 +121,7 @@ impl Plugin {
     /// Counts the calling thread as waiting for this plugin, until the permit is dropped.
     pub(super) fn admit(&self) -> Result<SemaphorePermit<'_>, CallError> {
         let permit = self.callers.try_acquire();
-        permit
-            .map_err(|_| CallError::Unreachable(format!("{MAX_CALLERS} calls are waiting for it")))
+        permit.map_err(|_| CallError::Unready(format!("{MAX_CALLERS} calls are waiting for it")))
     }
 
     /// Waits before another attempt. Returns false if the engine has closed.
@@ -138,7 +142,7 @@ impl Plugin {
         let socket = socket.ok_or(CallError::Missing)?;
         let activation = self.activate(&socket, limit).map_err(|error| match error {
             CallError::Unanswered(reason) | CallError::Refused(reason) => {
-                CallError::Unreachable(reason)
+                CallError::Unready(reason)
             }
             other => other,
         })?;

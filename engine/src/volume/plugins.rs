@@ -1,8 +1,8 @@
 //! The volume plugins of this node, and those of their volumes that the node has used.
 //!
 //! ## Design notes
-//! No lock of this table is held during a call, so a silent plugin holds up only the users of its own volumes.
-//! Questions to all plugins run side by side, with a short time limit.
+//! No lock of this table is held during a call, so a silent plugin holds up only the users of its own volumes, and of
+//! unknown names. Questions to all plugins run side by side.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_model::Volume;
+use shoal_proto::error::Failure;
 use tokio_util::sync::CancellationToken;
 
-use super::plugin::{CallError, Described, Plugin, QUERY_LIMIT};
+use super::plugin::{CallError, Described, Plugin, QUERY_LIMIT, SEARCH_LIMIT};
 use super::plugin_volume::{PluginRecord, PluginVolume};
 use super::{discovery, name};
 
@@ -122,17 +123,48 @@ impl Plugins {
     }
 
     /// Asks all plugins for a volume, and returns the name of the first one that has it.
-    pub(super) fn search(&self, name: &str) -> Option<String> {
-        for (plugin, found) in self.ask_all(&|plugin| Ok(vec![plugin.get(name, QUERY_LIMIT)?])) {
+    ///
+    /// # Errors
+    /// A plugin may have the volume, but does not tell. A new local volume would hide its data.
+    pub(super) fn search(&self, name: &str) -> Result<Option<String>, Failure> {
+        let ask = |plugin: &Plugin| {
+            let _permit = plugin.admit()?;
+            Ok(vec![plugin.get(name, SEARCH_LIMIT)?])
+        };
+
+        let mut result = Ok(None);
+        for (plugin, found) in self.ask_all(&ask) {
             match found {
-                Ok(_) => return Some(plugin.name.clone()),
-                Err(CallError::Refused(_) | CallError::OtherKind) => {}
+                Ok(_) => return Ok(Some(plugin.name.clone())),
+                Err(CallError::Refused(_) | CallError::OtherKind | CallError::Missing) => {}
+                // Any program may have left a dead socket.
+                Err(CallError::Unreachable(reason)) if !self.has_served(&plugin) => {
+                    tracing::warn!(
+                        volume = name,
+                        plugin = plugin.name,
+                        reason,
+                        "cannot ask a plugin for a volume"
+                    )
+                }
                 Err(error) => {
-                    tracing::warn!(volume = name, plugin = plugin.name, %error, "cannot ask a plugin for a volume")
+                    let mut failure = plugin.failure("look up", name, &error);
+                    failure.message += &format!(
+                        "; repair the plugin, or create a local volume with `shoal volume create {name}`"
+                    );
+                    result = Err(failure);
                 }
             }
         }
-        None
+        result
+    }
+
+    /// Returns whether the plugin has ever acted as a volume driver on this node.
+    fn has_served(&self, plugin: &Plugin) -> bool {
+        plugin.serves_volumes() == Some(true)
+            || self
+                .volumes()
+                .iter()
+                .any(|volume| volume.plugin.name == plugin.name)
     }
 
     /// Returns the volumes of all plugins, and a warning for each plugin that fails. The records stand in for the

@@ -112,7 +112,7 @@ fn a_volume_is_there_again_after_a_restart() {
     std::fs::write(path.join("file"), "x").unwrap();
     std::fs::create_dir_all(fixture.host.path().join("volumes/.new-half/_data")).unwrap();
     std::fs::create_dir_all(fixture.host.path().join("volumes/.gone-half/_data")).unwrap();
-    let stage = fixture.store.stage("data");
+    let stage = fixture.host.path().join("volumes/data/filling");
     std::fs::create_dir_all(stage.join("half")).unwrap();
     fixture.store = open(fixture.host.path());
     assert!(!stage.exists());

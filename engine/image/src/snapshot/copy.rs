@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
@@ -119,7 +120,11 @@ impl Copier<'_> {
                 let parent = self
                     .root
                     .open_dir(first.parent().unwrap_or(Path::new("")))?;
-                return to.make_hard_link(name, &parent, first.file_name().unwrap_or_default());
+                match to.make_hard_link(name, &parent, first.file_name().unwrap_or_default()) {
+                    // Storage without hard links gets another copy.
+                    Err(error) if is_unsupported(&error) => {}
+                    linked => return linked,
+                }
             }
             self.links.insert(key, path.join(name));
         }
@@ -129,7 +134,7 @@ impl Copier<'_> {
             FileKind::File => {
                 let source = from.open_file(Path::new(name))?;
                 let target = to.create_file(name, 0o600)?;
-                fs::copy_content(&source, &target, metadata.size)?;
+                copy_data(&source, &target, metadata.size)?;
                 copy_mapped(&source, &target, self.map)
             }
             FileKind::Link => {
@@ -151,7 +156,27 @@ impl Copier<'_> {
     }
 }
 
-fn check_depth(depth: usize) -> io::Result<()> {
+/// Returns whether an error may mean that the file system lacks an operation.
+fn is_unsupported(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, NotSeekable, PermissionDenied, Unsupported};
+    matches!(
+        error.kind(),
+        InvalidInput | NotSeekable | PermissionDenied | Unsupported
+    )
+}
+
+/// Some storage, such as rclone's, writes a file only from its start to its end. Holes then become zeros.
+fn copy_data(mut source: &File, mut target: &File, size: u64) -> io::Result<()> {
+    match fs::copy_content(source, target, size) {
+        Err(error) if is_unsupported(&error) => {
+            source.rewind()?;
+            io::copy(&mut source, &mut target).map(drop)
+        }
+        copied => copied,
+    }
+}
+
+pub(super) fn check_depth(depth: usize) -> io::Result<()> {
     if depth > DEEPEST {
         return Err(io::Error::other(format!(
             "directories are nested more than {DEEPEST} levels deep"
@@ -200,4 +225,25 @@ fn copy_mapped(from: impl AsFd, to: impl AsFd, map: Option<&IdMap>) -> io::Resul
     }
 
     fs::set_times(&to, metadata.modified)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::OwnedFd;
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn a_sparse_file_reaches_storage_that_only_writes_in_sequence() {
+        let source = tempfile::tempfile().unwrap();
+        source.write_all_at(b"end", 4096).unwrap();
+        let (reader, writer) = io::pipe().unwrap();
+
+        copy_data(&source, &OwnedFd::from(writer).into(), 4099).unwrap();
+        assert_eq!(
+            io::read_to_string(reader).unwrap(),
+            "\0".repeat(4096) + "end"
+        );
+    }
 }

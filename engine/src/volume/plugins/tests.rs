@@ -209,3 +209,22 @@ fn a_volume_is_forgotten_only_when_its_plugin_has_lost_it() {
         assert_eq!(shelf.store().driver_of("data").is_none(), is_gone);
     }
 }
+
+#[test]
+fn an_unknown_name_becomes_local_only_if_the_plugin_denies_it() {
+    let (shelf, store) = Shelf::new();
+    let refuses = |store: &VolumeStore| {
+        let failure = store.create(request("notes", "")).unwrap_err();
+        assert!(failure.message.contains("plugin shelf"), "{failure}");
+        assert_eq!(store.driver_of("notes"), None);
+    };
+    shelf.during(&[("Get", Value::Null)], || refuses(&store));
+    shelf.during(&[refusal("Get")], || {
+        assert_eq!(store.create(request("near", "")).unwrap().driver, "local")
+    });
+
+    let restarted = shelf.store();
+    shelf.during(&[("Activate", Value::Null)], || refuses(&restarted));
+    drop(shelf.listener);
+    refuses(&restarted);
+}
