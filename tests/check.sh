@@ -12,6 +12,8 @@ build() {
   need_compilers
   # A unit test compares the order of versions with this library of pip.
   need python3-packaging
+  # rsync judges the copies of volumes, and Python writes to their mapped files.
+  need rsync python3
   say "build"
   whole build --all-targets
   # The debug build shares its parts with the tests, and it stops when a number overflows.

@@ -27,3 +27,6 @@ pub use control::{Control, Pass, Progress};
 pub use error::Error;
 pub use receive::{Summary, Target, receive};
 pub use send::{Source, send};
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ use crate::tree::{Tree, is_plain, unless_gone};
 use crate::walk::Walk;
 
 /// ext4, XFS and Btrfs stamp a file at the first store into a clean mapped page. Others, such as tmpfs, may not.
-pub(crate) const STAMPING_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+const STAMPING_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 /// A long `write` stamps first and changes bytes later, and older kernels have coarse stamps.
 const SETTLING_SECONDS: i64 = 60;
 /// Each flush of a file waits for the disk. After so many, one flush of the file system serves all other files.
