@@ -531,6 +531,7 @@ impl Inner {
             root_ca: spec.root,
             unlock_key,
             level: self.options.level,
+            first_level: self.options.level,
             ..Cluster::default()
         };
         let node = Node {

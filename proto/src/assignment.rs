@@ -12,10 +12,11 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{PeerRecord, TunnelSpec};
-use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use crate::object::{Attachment, Config, Secret, Task};
 use crate::spec::{EndpointMode, PortConfig};
 use crate::subnets::{Subnet, Subnets};
+use crate::volume::VolumeRecord;
 
 /// The key of an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -35,6 +36,7 @@ pub enum AssignmentKey {
     Task(TaskId),
     /// The connection of a plain container on this node to a network.
     Attachment(AttachmentId),
+    Volume(VolumeId),
 }
 
 /// The owner of an address on a network.
@@ -62,6 +64,8 @@ pub enum AssignmentItem {
     Task(Arc<Task>),
     /// The connection of a plain container on this node to a network.
     Attachment(Arc<Attachment>),
+    /// Only for nodes with `Feature::Volumes`.
+    Volume(VolumeRecord),
 }
 
 impl AssignmentItem {
@@ -76,6 +80,7 @@ impl AssignmentItem {
             Self::Published(published) => AssignmentKey::Published(published.service),
             Self::Task(task) => AssignmentKey::Task(task.id),
             Self::Attachment(attachment) => AssignmentKey::Attachment(attachment.id),
+            Self::Volume(record) => AssignmentKey::Volume(record.mark.id),
         }
     }
 }

@@ -30,7 +30,7 @@ impl Rate {
         self.bits_per_second / 8
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let with_unit = |(unit, bits): (&str, u64)| Some((text.strip_suffix(unit)?, bits));
         let (number, unit_bits) = UNITS.into_iter().find_map(with_unit)?;
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

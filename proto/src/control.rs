@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use crate::image::{ImageReport, Tag};
 use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
@@ -19,6 +19,7 @@ use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
 use crate::stack::StackService;
+use crate::volume::VolumeReport;
 
 /// A request to change the cluster. `version` is the version of the object on which the change is
 /// based.
@@ -89,6 +90,9 @@ pub enum ControlRequest {
         id: NodeId,
         /// `None` keeps the deadline of a running drain, and otherwise selects that of the cluster.
         deadline: Option<Duration>,
+        /// Needs `Feature::Volumes`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_volumes: bool,
     },
     /// Removes a node.
     RemoveNode {
@@ -144,6 +148,24 @@ pub enum ControlRequest {
     ReportImages {
         node: NodeId,
         reports: Vec<ImageReport>,
+    },
+    /// Moves a volume with its tasks. Needs `Feature::Volumes`, as all requests about volumes do.
+    MoveVolume {
+        id: VolumeId,
+        to: NodeId,
+    },
+    CancelVolumeMove(VolumeId),
+    /// Makes the data of this name on this node the current one.
+    UseVolume {
+        name: String,
+        node: NodeId,
+    },
+    /// Gives the data of a volume up. Nothing is deleted on its node.
+    ForgetVolume(VolumeId),
+    /// The report of a node about its volumes. Not part of the user API.
+    ReportVolumes {
+        node: NodeId,
+        report: VolumeReport,
     },
     /// Status reports from agents, collected by a dispatcher. Not part of the user API.
     Report(Vec<Report>),

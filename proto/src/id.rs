@@ -213,6 +213,13 @@ impl ImageNameId {
     }
 }
 
+impl VolumeId {
+    /// Returns an id that all managers compute alike. `seed` must never repeat.
+    pub fn of(seed: &str) -> Self {
+        Self(hash(seed))
+    }
+}
+
 impl StackId {
     pub fn of(name: &str) -> Self {
         Self(hash(name))

@@ -8,6 +8,7 @@ mod root;
 mod service;
 mod task;
 mod user;
+mod volume;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,7 @@ pub use self::root::*;
 pub use self::service::*;
 pub use self::task::*;
 pub use self::user::*;
+pub use self::volume::*;
 use crate::id::{ConfigId, SecretId};
 use crate::spec::{ConfigSpec, SecretSpec};
 use crate::time::Timestamp;

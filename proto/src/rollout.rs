@@ -16,6 +16,12 @@ use crate::time::Timestamp;
 pub struct Drain {
     pub since: Timestamp,
     pub deadline: Duration,
+    /// Whether a user has chosen the deadline, for this drain or for the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_deadline_set: bool,
+    /// Whether volumes stay, and their tasks wait until the node is active again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_volumes: bool,
 }
 
 impl Drain {

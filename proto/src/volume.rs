@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, VolumeId};
+use crate::spec::RegistryAuth;
 
 /// Identifies the data of a copy. A node stores the mark beside the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -25,6 +26,15 @@ pub struct VolumeRecord {
     /// Mark of the current copy.
     pub mark: Mark,
     pub duty: Duty,
+    /// Images that the target of a move fetches before it reports `CaughtUp`; empty for other duties.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<NeededImage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NeededImage {
+    pub name: String,
+    pub auth: RegistryAuth,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +56,10 @@ pub enum Duty {
 }
 
 /// The way to the current copy for a node that has no copy with the record's mark.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Origin {
     /// No data is expected. A task may create the volume, and an unmarked volume of this name gets the mark.
+    #[default]
     New,
     /// The unmarked volume of this name gets the mark. Without one, tasks wait.
     Unmarked,

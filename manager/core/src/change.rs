@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
     AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId,
-    StackId, TaskId,
+    StackId, TaskId, VolumeId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
     Attachment, Cluster, Config, Endpoint, ManagerMember, Meta, Network, NetworkAttachment, Node,
     NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
+    Volume,
 };
 use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
@@ -46,6 +47,7 @@ pub enum Object {
     Tag(Arc<Tag>),
     KeptImage(Arc<KeptImage>),
     Stack(Arc<Stack>),
+    Volume(Arc<Volume>),
 }
 
 impl Object {
@@ -62,6 +64,7 @@ impl Object {
             Self::Tag(tag) => ObjectKey::Tag(ImageNameId::of(&tag.name)),
             Self::KeptImage(kept) => ObjectKey::KeptImage(ImageNameId::of(&kept.image.name)),
             Self::Stack(stack) => ObjectKey::Stack(stack.id()),
+            Self::Volume(volume) => ObjectKey::Volume(volume.id),
         }
     }
 
@@ -78,6 +81,7 @@ impl Object {
             Self::Tag(tag) => &tag.meta,
             Self::KeptImage(kept) => &kept.meta,
             Self::Stack(stack) => &stack.meta,
+            Self::Volume(volume) => &volume.meta,
         }
     }
 }
@@ -97,7 +101,8 @@ macro_rules! into_object {
     )*};
 }
 into_object!(
-    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage, Stack
+    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage, Stack,
+    Volume
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -113,6 +118,7 @@ pub enum ObjectKey {
     Tag(ImageNameId),
     KeptImage(ImageNameId),
     Stack(StackId),
+    Volume(VolumeId),
 }
 
 impl ObjectKey {
@@ -130,6 +136,7 @@ impl ObjectKey {
             Self::Tag(_) => "tag",
             Self::KeptImage(_) => "image",
             Self::Stack(_) => "stack",
+            Self::Volume(_) => "volume",
         }
     }
 }
@@ -148,6 +155,7 @@ impl std::fmt::Display for ObjectKey {
             Self::Tag(id) => write!(f, "tag {id}"),
             Self::KeptImage(id) => write!(f, "image {id}"),
             Self::Stack(id) => write!(f, "stack {id}"),
+            Self::Volume(id) => write!(f, "volume {id}"),
         }
     }
 }

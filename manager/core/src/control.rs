@@ -39,6 +39,7 @@ pub use token::use_token;
 pub use self::outage::Outage;
 use crate::change::Change;
 use crate::store::Store;
+use crate::volumes::{self, decide};
 use version::check_version;
 
 /// Facts outside the store that some requests depend on.
@@ -180,7 +181,7 @@ pub fn plan_request(
         ControlRequest::UpdateNode { id, version, spec } => {
             node::update(store, *id, *version, spec, context)
         }
-        ControlRequest::DrainNode { id, deadline } => {
+        ControlRequest::DrainNode { id, deadline, .. } => {
             steering::drain(store, *id, *deadline, context.now)
         }
         ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
@@ -193,6 +194,14 @@ pub fn plan_request(
         ControlRequest::RemoveUser(name) => user::remove(store, name),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
+        ControlRequest::MoveVolume { .. } | ControlRequest::CancelVolumeMove(_) => {
+            Err(Failure::invalid("volumes cannot move"))
+        }
+        ControlRequest::UseVolume { name, node } => decide::choose(store, name, *node).map(done),
+        ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
+        ControlRequest::ReportVolumes { node, report } => {
+            Ok(done(volumes::report::changes(store, *node, report)))
+        }
         ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
         ControlRequest::Report(reports) => Ok(report::changes(store, reports, context.now)),
@@ -203,6 +212,13 @@ fn one(change: Change, reply: Reply) -> Planned {
     Planned {
         changes: vec![change],
         reply,
+    }
+}
+
+const fn done(changes: Vec<Change>) -> Planned {
+    Planned {
+        changes,
+        reply: Reply::Done,
     }
 }
 

@@ -23,6 +23,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 mod touched;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,6 +67,7 @@ fn own_data(store: &Store, node: NodeId) -> (AssignmentSet, BTreeSet<NetworkId>)
             .cloned()
             .map(AssignmentItem::Attachment),
     );
+    put.extend(crate::volumes::records(store, node).map(AssignmentItem::Volume));
     let needs = Needs::of(store, node);
     put.extend(
         needs
@@ -309,6 +311,16 @@ impl Hub {
 
         for attachment in &touched.attachments {
             self.own_attachment(old, *attachment, &mut per_node);
+        }
+
+        for (node, id, record) in volumes::changed(old, &new, &touched) {
+            if self.sequences.contains_key(&node) {
+                let own = &mut per_node.entry(node).or_default().own;
+                own.insert(
+                    AssignmentKey::Volume(id),
+                    record.map(AssignmentItem::Volume),
+                );
+            }
         }
 
         self.payloads(&touched, &mut per_node);

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
-use shoal_proto::id::{IdSource, ServiceId, TaskId};
-use shoal_proto::object::{Service, Task, TaskStatus};
+use shoal_proto::id::{IdSource, ServiceId, TaskId, VolumeId};
+use shoal_proto::object::{Service, Task, TaskStatus, Volume};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -34,6 +34,7 @@ pub(crate) struct Draft<'a> {
     changes: Vec<Change>,
     task_at: ByTask,
     service_at: HashMap<ServiceId, usize>,
+    volumes: BTreeMap<VolumeId, Volume>,
     waiting: Vec<Waiting>,
     timers: BTreeMap<Due, Timestamp>,
     failed: Option<ApplyError>,
@@ -80,6 +81,7 @@ impl<'a> Draft<'a> {
             changes: Vec::new(),
             task_at: ByTask::default(),
             service_at: HashMap::new(),
+            volumes: BTreeMap::new(),
             waiting: Vec::new(),
             timers: BTreeMap::new(),
             failed: None,
@@ -122,6 +124,20 @@ impl<'a> Draft<'a> {
                 reason,
             });
         }
+
+        // Changes of tasks give their volumes new versions, so the volumes come first. Those that switch to another
+        // node lead, so that no border between entries parts a group.
+        let mut volumes = Vec::from_iter(
+            self.volumes
+                .into_values()
+                .map(|new| (self.base.volume(new.id), new)),
+        );
+        volumes.sort_by_key(|(old, new)| old.is_none_or(|old| old.node == new.node));
+        let puts = volumes.into_iter().map(|(old, new)| Change::Put {
+            object: new.into(),
+            expect: old.map_or(Expect::Absent, |old| Expect::Version(old.meta.version)),
+        });
+        self.changes.splice(..0, puts);
 
         Plan {
             changes: self.changes,
@@ -318,6 +334,12 @@ impl<'a> Draft<'a> {
                 self.service_at.insert(id, self.changes.len());
                 self.changes.push(change);
             }
+        }
+    }
+
+    pub(crate) fn put_volume(&mut self, volume: Volume) {
+        if self.apply(&Change::put(volume.clone())) {
+            self.volumes.insert(volume.id, volume);
         }
     }
 

@@ -58,5 +58,6 @@ mod testing;
 pub mod timeline;
 mod update;
 pub mod validate;
+pub mod volumes;
 
 pub use slot::is_up_to_date;

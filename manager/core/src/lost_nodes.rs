@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeState};
+use shoal_proto::object::{Node, NodeState, Usage};
 use shoal_proto::spec::{NodeRole, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
-use crate::store::Store;
+use crate::store::{Store, attracts};
 
 /// Time for which a leader has to see a node down, unless the setting is shorter.
 const WITNESSED: Duration = Duration::from_secs(600);
@@ -50,7 +50,7 @@ impl LostNodes {
         }
         if !overdue.is_empty() {
             let needed = required_homes(store);
-            overdue.retain(|node| !needed.contains(node));
+            overdue.retain(|node| !needed.contains(node) && !has_awaited_volumes(store, *node));
         }
         overdue
     }
@@ -63,7 +63,17 @@ fn is_lost_worker(node: &Node) -> bool {
         && node.manager.is_none()
 }
 
-/// Returns the nodes with the volumes of slots that may run nowhere else. Only a user gives such data up.
+/// Returns whether a node has the volumes of slots that never start without them. Only a user gives such data up.
+fn has_awaited_volumes(store: &Store, node: NodeId) -> bool {
+    store
+        .volumes_on(node)
+        .filter(|volume| attracts(volume))
+        .flat_map(|volume| store.slots_of_volume(volume))
+        .filter(|(_, user)| !matches!(user.usage, Usage::Vacated(_)))
+        .any(|(service, _)| store.volume_affinity(&service.spec) >= VolumeAffinity::Follow)
+}
+
+/// Returns the nodes with awaited volumes at level 3.
 fn required_homes(store: &Store) -> BTreeSet<NodeId> {
     store
         .services()
@@ -134,6 +144,7 @@ mod tests {
     fn a_node_with_required_volumes_stays() {
         for (affinity, removed) in [
             (VolumeAffinity::Required, 0),
+            (VolumeAffinity::Follow, 0),
             (VolumeAffinity::Preferred, 1),
         ] {
             let mut world = World::new(1);

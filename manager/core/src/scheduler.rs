@@ -25,6 +25,7 @@
 mod balance;
 mod exclusion;
 mod explain;
+mod gather;
 mod home;
 mod named;
 mod node;
@@ -38,7 +39,7 @@ use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Task, TaskStatus};
 use shoal_proto::rollout::MoveReason;
-use shoal_proto::spec::UpdateOrder;
+use shoal_proto::spec::{UpdateOrder, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -52,6 +53,7 @@ pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
 pub(crate) use explain::bytes;
+use gather::Gathering;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::{is_spread_descriptor, spread_value};
@@ -76,7 +78,8 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
     let mut services = services.to_vec();
     services.sort_by_cached_key(|id| {
         let spec = &view.service(*id)?.spec;
-        Some((!spec.mode.is_global(), !spec.follows_volumes()))
+        let is_free = view.volume_affinity(spec) == VolumeAffinity::None;
+        Some((!spec.mode.is_global(), !spec.follows_volumes(), is_free))
     });
     for service in &services {
         let waiting = view
@@ -141,8 +144,7 @@ fn place_group(
         place_bound(draft, cluster, &needs, task);
     }
 
-    let unbound = unbound.into_iter();
-    let free = Vec::from_iter(unbound.filter(|task| !home::claims(draft, cluster, &needs, task)));
+    let free = place_by_volumes(draft, cluster, &needs, unbound);
     let mut free = free.into_iter().peekable();
     if free.peek().is_none() {
         return;
@@ -177,6 +179,27 @@ fn place_group(
             explain_to(draft, task, &reason);
         }
     }
+}
+
+/// Places the tasks whose volumes decide the node, and returns the others.
+fn place_by_volumes<'a>(
+    draft: &mut Draft<'_>,
+    cluster: &mut Cluster,
+    needs: &Needs,
+    mut tasks: Vec<&'a Arc<Task>>,
+) -> Vec<&'a Arc<Task>> {
+    tasks.retain(|task| !home::claims(draft, cluster, needs, task));
+    if let Some(mut gathering) = tasks
+        .first()
+        .and_then(|task| Gathering::of(&draft.store, task))
+    {
+        // The placement of one task may tie the next one.
+        tasks.retain(|task| {
+            !home::claims(draft, cluster, needs, task)
+                && !gathering.place(draft, cluster, needs, task)
+        });
+    }
+    tasks
 }
 
 /// Tells the cluster of all tasks that an update keeps only until their successors are prepared or running.
@@ -287,8 +310,8 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
         named_resources: named::choose(&draft.store, task, node),
         ..TaskPatch::default()
     };
-    if patch.named_resources.is_some() {
-        // The next task of this pass must see that the names are taken.
+    if patch.named_resources.is_some() || task.spec.container.named_volumes().next().is_some() {
+        // The next task of this pass must see that the names are taken, and where the volumes are.
         draft.patch_task(task.id, patch);
     } else {
         draft.patch_task_unseen(task.id, patch);

@@ -31,6 +31,7 @@ mod stop_delay;
 #[cfg(test)]
 mod tests;
 mod tunnels;
+mod volumes;
 
 use std::net::Ipv4Addr;
 use std::ops::{Bound, RangeInclusive};
@@ -39,9 +40,12 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::id::{
     AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
+    VolumeId,
 };
 use shoal_proto::image::{KeptImage, Tag};
-use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
+use shoal_proto::object::{
+    Attachment, Cluster, Config, Network, Node, Secret, Service, Task, Volume,
+};
 use shoal_proto::spec::Protocol;
 use shoal_proto::stack::Stack;
 
@@ -54,6 +58,8 @@ pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
 pub use stacks::stack_name;
+pub use volumes::Ties;
+pub(crate) use volumes::{attracts, handed_over, nodes_of};
 
 #[cfg(test)]
 pub(crate) use tests::check_indexes;
@@ -62,6 +68,7 @@ use crate::change::{Object, ObjectKey};
 use former_homes::FormerHomes;
 use index::Index;
 use log::ChangeLog;
+use volumes::VolumeIndex;
 
 /// Range of published ports that the allocator assigns automatically, as in Swarm.
 pub const AUTOMATIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
@@ -78,7 +85,9 @@ pub struct Store {
     secrets: OrdMap<SecretId, Arc<Secret>>,
     configs: OrdMap<ConfigId, Arc<Config>>,
     attachments: OrdMap<AttachmentId, Arc<Attachment>>,
-    /// By service and slot.
+    volumes: OrdMap<VolumeId, Arc<Volume>>,
+    volume_index: VolumeIndex,
+    /// By service and slot. Only level 3 has homes.
     homes: OrdMap<(ServiceId, u64), Home>,
     former_homes: OrdMap<StackId, Vec<FormerHomes>>,
     tags: OrdMap<ImageNameId, Arc<Tag>>,
@@ -473,6 +482,7 @@ impl Store {
             ObjectKey::Tag(id) => self.tags.get(&id).cloned().map(Object::Tag),
             ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
             ObjectKey::Stack(id) => self.stacks.get(&id).cloned().map(Object::Stack),
+            ObjectKey::Volume(id) => self.volumes.get(&id).cloned().map(Object::Volume),
         }
     }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::images;
 use super::row::{Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
+use crate::bandwidth::Rate;
 use crate::boolean;
 use crate::encryption::DEFAULT_PORT;
 use crate::level::Feature;
 use crate::rollout::Drain;
-use crate::spec::{ClusterSpec, Labels};
+use crate::spec::{ClusterSpec, Labels, VolumeAffinity};
 
+pub const DEFAULT_VOLUME_AFFINITY: &str = "shoal.default-volume-affinity";
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const ENCRYPT_NETWORKS: &str = "shoal.encrypt-networks";
 pub const ENCRYPTION_KEY_GENERATION: &str = "shoal.encryption-key-generation";
@@ -20,9 +22,10 @@ pub const HEARTBEAT_RATE: &str = "shoal.heartbeat-rate";
 pub const HOLD_LEVEL: &str = "shoal.hold-level";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
+pub const VOLUME_BANDWIDTH: &str = "shoal.volume-bandwidth";
 
 impl Extended for ClusterSpec {
-    const GROUPS: &'static [Group<Self>] = &[NODES, UPGRADES, ENCRYPTION, images::GROUP];
+    const GROUPS: &'static [Group<Self>] = &[NODES, UPGRADES, ENCRYPTION, VOLUMES, images::GROUP];
 
     fn labels(&self) -> &Labels {
         &self.labels
@@ -30,8 +33,8 @@ impl Extended for ClusterSpec {
 }
 
 /// The settings that stay if an update omits their labels. SDKs send only the labels that their
-/// caller names, which must not switch encryption or the image policy off, nor let the level rise.
-pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[UPGRADES, ENCRYPTION, images::GROUP];
+/// caller names, which must not switch encryption, the image policy or `follow` off, nor let the level rise.
+pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[UPGRADES, ENCRYPTION, VOLUMES, images::GROUP];
 
 const NODES: Group<ClusterSpec> = Group {
     heading: "Nodes",
@@ -149,6 +152,34 @@ const ENCRYPTION: Group<ClusterSpec> = Group {
     ],
 };
 
+const VOLUMES: Group<ClusterSpec> = Group {
+    heading: "Volumes",
+    rows: &[
+        Extension {
+            label: DEFAULT_VOLUME_AFFINITY,
+            help: "Volume affinity of single replicas and jobs that name none",
+            flag: Flag::Choice("AFFINITY", &["follow", "preferred"]),
+            values: "follow or preferred",
+            default: "follow, but preferred in clusters from before 0.4",
+            example: "preferred",
+            below: Below::RefusedIfNew(Feature::Volumes, OldLabel::Applied),
+            set: set_default_volume_affinity,
+            reset: |spec| spec.default_volume_affinity = None,
+        },
+        Extension {
+            label: VOLUME_BANDWIDTH,
+            help: "Highest rate at which a volume is copied to another node",
+            flag: Flag::Text("RATE|none"),
+            values: "a rate from 10kbit to 1000gbit such as 200mbit, or none",
+            default: "none",
+            example: "200mbit",
+            below: Below::Waits(Feature::Volumes),
+            set: set_volume_bandwidth,
+            reset: |spec| spec.volume_bytes_per_second = None,
+        },
+    ],
+};
+
 impl ClusterSpec {
     /// Returns whether the level of the cluster must not rise.
     ///
@@ -186,6 +217,23 @@ fn set_node_remove_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {
 fn set_drain_deadline(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     let time = parse_duration(text)?;
     (time <= Drain::LONGEST_DEADLINE).then(|| spec.drain_deadline = Some(time))
+}
+
+fn set_default_volume_affinity(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.default_volume_affinity = Some(match text.to_ascii_lowercase().as_str() {
+        "follow" => VolumeAffinity::Follow,
+        "preferred" => VolumeAffinity::Preferred,
+        _ => return None,
+    });
+    Some(())
+}
+
+fn set_volume_bandwidth(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.volume_bytes_per_second = match text.to_ascii_lowercase().as_str() {
+        "none" => None,
+        rate => Some(Rate::parse(rate)?.bytes_per_second()),
+    };
+    Some(())
 }
 
 fn set_encrypt_networks(spec: &mut ClusterSpec, text: &str) -> Option<()> {

@@ -32,9 +32,9 @@ const STORAGE: Group<ServiceSpec> = Group {
     rows: &[Extension {
         label: VOLUME_AFFINITY,
         help: "Keep tasks on the nodes that have their volumes",
-        flag: Flag::Choice("AFFINITY", &["preferred", "required", "none"]),
-        values: "preferred, required or none",
-        default: "preferred",
+        flag: Flag::Choice("AFFINITY", &["follow", "preferred", "required", "none"]),
+        values: "follow, preferred, required or none",
+        default: "that of the cluster, but preferred for several replicas",
         example: "required",
         below: Below::Warns(Feature::VolumeAffinity),
         set: set_volume_affinity,
@@ -145,6 +145,7 @@ const JOBS: Group<ServiceSpec> = Group {
 
 fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     spec.volume_affinity = Some(match text.to_ascii_lowercase().as_str() {
+        "follow" => VolumeAffinity::Follow,
         "preferred" => VolumeAffinity::Preferred,
         "required" => VolumeAffinity::Required,
         "none" => VolumeAffinity::None,

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::id::{ClusterId, NodeId};
-use crate::spec::{AddressPools, ClusterSpec};
+use crate::level::Feature;
+use crate::spec::{AddressPools, ClusterSpec, VolumeAffinity};
 use crate::time::Timestamp;
 
 /// The cluster itself. Exactly one exists after the first manager was created.
@@ -46,6 +47,9 @@ pub struct Cluster {
     /// of release 485eb5d; see `shoal_manager_core::store::newer`.
     #[serde(skip_serializing_if = "is_zero")]
     pub level: u32,
+    /// Level at which the cluster was created; 0 if that was below 4. An upgrade keeps the defaults of this level.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub first_level: u32,
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.
@@ -61,6 +65,15 @@ pub struct Recovery {
 }
 
 impl Cluster {
+    /// Returns the affinity of single replicas and jobs that name none.
+    pub fn default_volume_affinity(&self) -> VolumeAffinity {
+        match self.spec.default_volume_affinity {
+            Some(chosen) => chosen,
+            None if Feature::Volumes.is_in(self.first_level) => VolumeAffinity::Follow,
+            None => VolumeAffinity::Preferred,
+        }
+    }
+
     /// Returns whether a node was removed. Its certificate may still be valid.
     pub fn has_removed(&self, node: NodeId) -> bool {
         self.removed_nodes.contains_key(&node)

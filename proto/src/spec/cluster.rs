@@ -43,6 +43,12 @@ pub struct ClusterSpec {
     /// Deadline of drains that name none; `None` selects ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<Duration>,
+    /// `None` selects the default of the release that has created the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_volume_affinity: Option<super::VolumeAffinity>,
+    /// Limit for the copy of each volume; `None` if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_bytes_per_second: Option<u64>,
     /// `None` if the operator has not chosen, which allows no devices and no privileges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_privileges: Option<super::ServicePrivileges>,
@@ -69,6 +75,8 @@ impl Default for ClusterSpec {
             node_remove_after: None,
             service_privileges: None,
             drain_deadline: None,
+            default_volume_affinity: None,
+            volume_bytes_per_second: None,
             encryption: EncryptionSpec::default(),
             image_policy: ImagePolicy::default(),
         }

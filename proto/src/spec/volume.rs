@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerSpec, Mount, MountKind, ServiceSpec};
+use super::{ContainerSpec, Mount, MountKind, ServiceMode, ServiceSpec};
 
 /// File systems that keep no data on the disk of the node that mounts them.
 const NOT_ON_DISK: [&str; 16] = [
@@ -26,8 +26,8 @@ const NOT_ON_DISK: [&str; 16] = [
     "virtiofs",
 ];
 
-/// How firmly a slot stays on the node that has its volumes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// How firmly a slot stays with its volumes, from the loosest to the firmest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeAffinity {
     /// Volumes play no part in the placement, as in Swarm.
@@ -35,6 +35,8 @@ pub enum VolumeAffinity {
     /// The slot moves only for a drain, a constraint, or a node that stays lost.
     #[default]
     Preferred,
+    /// The slot moves only together with its data. Needs `Feature::Volumes`.
+    Follow,
     /// The slot never moves.
     Required,
 }
@@ -57,9 +59,12 @@ pub fn is_plugin_name(name: &str) -> bool {
 impl Mount {
     /// Returns whether the next task of the slot needs the same node to find the data of this mount.
     fn is_local_volume(&self) -> bool {
+        !self.read_only && self.is_named_volume()
+    }
+
+    fn is_named_volume(&self) -> bool {
         let is_per_task = self.source.contains(".Task.ID") || self.source.contains(".Task.Name");
         self.kind == MountKind::Volume
-            && !self.read_only
             && !self.source.is_empty()
             && !is_per_task
             && is_on_own_disk(&self.volume_driver, &self.volume_options)
@@ -78,13 +83,27 @@ impl ContainerSpec {
         self.mounts.iter().filter(|mount| mount.is_local_volume())
     }
 
+    /// Returns the [local volumes](Self::local_volumes), and the read-only mounts of such volumes.
+    pub fn named_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().filter(|mount| mount.is_named_volume())
+    }
+
     pub fn has_local_volumes(&self) -> bool {
         self.local_volumes().next().is_some()
     }
 }
 
 impl ServiceSpec {
-    /// Returns the affinity of a task of this service. During an update, its container may be of an older spec.
+    /// Returns whether all tasks use one volume of each name, and not one on each node.
+    pub fn is_single(&self) -> bool {
+        let is_one = matches!(
+            self.mode,
+            ServiceMode::Replicated { replicas: 0 | 1 } | ServiceMode::ReplicatedJob { .. }
+        );
+        is_one && self.volume_affinity != Some(VolumeAffinity::None)
+    }
+
+    /// Returns the affinity of a task without the cluster's default. During an update, its container may be of an older spec.
     pub fn affinity_of(&self, container: &ContainerSpec) -> VolumeAffinity {
         if self.mode.is_global() || !container.has_local_volumes() {
             return VolumeAffinity::None;

@@ -24,6 +24,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
+    warnings.extend(crate::volumes::sharers::parting_warnings(store, &spec));
     warnings.extend(macvlan_warning(store, &spec));
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec));

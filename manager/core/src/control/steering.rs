@@ -47,6 +47,7 @@ pub(super) fn drain(
         drained.drain = Some(Drain {
             since: now,
             deadline,
+            ..Drain::default()
         });
     }
     Ok(one(Change::update(drained), Reply::Node(id)))

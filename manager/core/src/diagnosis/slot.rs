@@ -130,7 +130,7 @@ fn without_node(case: Case<'_>, task: &Task) -> Finding {
     // Addresses, forbidden privileges and volumes hold a task back before any filter applies.
     let is_blocked = status.state == TaskState::New
         || privileges::check_task(&task.spec, case.store).is_err()
-        || case.store.home_of(task).is_some();
+        || case.store.tie_of(task).is_some();
     if is_blocked {
         Finding::problem(Kind::Blocked, &status.error)
     } else {

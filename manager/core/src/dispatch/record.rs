@@ -86,6 +86,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || old.ingress_address != new.ingress_address
         || old.tunnel != new.tunnel
         || old.supports(Feature::Encryption) != new.supports(Feature::Encryption)
+        || old.supports(Feature::Volumes) != new.supports(Feature::Volumes)
 }
 
 /// Returns the record of a network for one node.

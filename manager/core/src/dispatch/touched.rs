@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::assignment::AssignmentItem;
-use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use shoal_proto::id::{
+    AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
+};
 use shoal_proto::object::Task;
 
 use super::backends::{Backends, is_responsive};
@@ -31,6 +33,7 @@ pub(super) struct Touched<'a> {
     pub(super) secrets: BTreeSet<SecretId>,
     pub(super) configs: BTreeSet<ConfigId>,
     pub(super) attachments: BTreeSet<AttachmentId>,
+    pub(super) volumes: BTreeSet<VolumeId>,
 }
 
 impl<'a> Touched<'a> {
@@ -51,6 +54,9 @@ impl<'a> Touched<'a> {
             }
             Some(Object::Service(service)) => {
                 self.services.insert(service.id);
+            }
+            Some(Object::Volume(volume)) => {
+                self.volumes.insert(volume.id);
             }
             Some(Object::Network(network)) => {
                 self.networks.insert(network.id);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::object::{Service, Slot, Task, Usage};
 use shoal_proto::task_state::TaskState;
 
 use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
@@ -90,9 +90,29 @@ fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
         return Vec::new();
     }
 
-    let mut homes = Vec::from_iter(store.homes_of_service(service.id));
-    homes.sort_by_key(|(_, home)| home.vacated.map(Reverse));
-    homes.into_iter().map(|(number, _)| number).collect()
+    let homes = store.homes_of_service(service.id);
+    let mut slots = Vec::from_iter(homes.map(|(slot, home)| (home.vacated.map(Reverse), slot)));
+    let name = service.spec.name.as_str();
+    let mounts = &service.spec.task.container.mounts;
+    // A removed service of the same name may have had other volumes.
+    let is_mounted = |name: &str| {
+        mounts
+            .iter()
+            .any(|one| one.source == name || one.source.contains("{{"))
+    };
+    let volumes = store
+        .volumes_of_service(name)
+        .filter(|volume| is_mounted(&volume.name));
+    for user in volumes.flat_map(|volume| &volume.users) {
+        match user.usage {
+            _ if *user.service != *name || user.slot == 0 => {}
+            Usage::Using => slots.push((None, user.slot)),
+            Usage::Vacated(version) => slots.push((Some(Reverse(version)), user.slot)),
+            Usage::Arriving | Usage::Unmounted | Usage::Left => {}
+        }
+    }
+    slots.sort_unstable();
+    slots.into_iter().map(|(_, number)| number).collect()
 }
 
 fn was_sent_away(task: &Task) -> bool {
@@ -143,7 +163,7 @@ fn counts_as_running(store: &Store, task: &Task) -> bool {
     let is_drained = node.is_some_and(|node| node.drain.is_some());
     task.status.state == TaskState::Running
         && !is_drained
-        && (!is_suspect || store.home_of(task).is_some())
+        && (!is_suspect || store.tie_of(task).is_some())
 }
 
 /// Returns the slots to remove when a service is scaled down. Slots without a running task go first. The others

@@ -60,6 +60,9 @@ impl Dirty {
 
                 // The released address may be given to a waiting task.
                 (Some(Object::Attachment(_)), None) => dirty.capacity = true,
+                (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => {
+                    dirty.capacity = true
+                }
                 (_, Some(Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))) => {}
                 (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
                 }

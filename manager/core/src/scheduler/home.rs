@@ -1,68 +1,117 @@
-//! Returns a slot to the node that has its volumes.
+//! Places a task on the node that has its volumes.
 //!
 //! ## Design notes
-//! On any other node the task would start without its data. So only a drain, a constraint or the lasting loss of
-//! the node moves a slot. A lack of room or a series of crashes does not.
+//! On any other node the task would start without its data. Only the affinity `preferred` allows that, and only for a
+//! drain, a constraint or the lasting loss of the node. A lack of room or a series of crashes moves no slot.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::flaw::Flaw;
-use shoal_proto::object::{Node, Task};
-use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
+use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
 
 use super::node::{Cluster, Needs};
 use super::{assign, explain, explain_to, place_beside, wake_for_image};
-use crate::constraint::all_match;
 use crate::draft::Draft;
 use crate::plan::Due;
-use crate::restart::is_gone;
 use crate::slot::predecessor;
+use crate::store::Store;
+use crate::volumes::{Reason, wait_for};
 
 /// Time for which a slot with the affinity `Preferred` waits for a node that is down. A reboot takes less.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(120);
 
-/// The reason why a task cannot return to its home.
-struct Obstacle {
-    reason: String,
-    /// Time from which the affinity `Preferred` allows another node; `None` if it never does.
-    moves_at: Option<Timestamp>,
+/// The node to which a task has to go.
+struct Destination {
+    node: NodeId,
+    /// Names the data in messages.
+    data: String,
+    affinity: VolumeAffinity,
+    /// `None` if only a lack of room can keep the task away.
+    obstacle: Option<Reason>,
+    cure: String,
 }
 
-impl Obstacle {
-    fn new(reason: &str, moves_at: Option<Timestamp>) -> Self {
-        Self {
-            reason: reason.to_owned(),
-            moves_at,
+impl Destination {
+    fn of(store: &Store, task: &Task) -> Option<Self> {
+        task.spec.container.named_volumes().next()?;
+        if let Some((home, affinity)) = store.home_of(task) {
+            return Some(Self {
+                node: home.node,
+                data: format!("its data on {}", home.node_name),
+                affinity,
+                obstacle: Reason::of_node(store, home.node, task),
+                cure: format!("mend that, or give up the data with {VOLUME_AFFINITY}=none"),
+            });
+        }
+
+        let ties = store.ties(task);
+        let wait = wait_for(store, task, &ties);
+        let volume = wait
+            .as_ref()
+            .map(|wait| wait.volume)
+            .or(ties.volumes.first().copied())?;
+        let name = &volume.name;
+        Some(Self {
+            node: volume.node,
+            data: match ties.ambiguous[..] {
+                [] => format!("its data on {}", volume.node_name),
+                _ => format!("its data in the volume {name}"),
+            },
+            affinity: ties.affinity,
+            cure: match &wait {
+                Some(wait) => wait.cure(store),
+                None => format!("mend that, or run `shoal volume move {name} NODE`"),
+            },
+            obstacle: wait.map(|wait| wait.reason),
+        })
+    }
+
+    /// Returns the time from which the task may start elsewhere without its data; `None` if it never may.
+    fn leaves_at(&self, draft: &Draft<'_>) -> Option<Timestamp> {
+        match self
+            .obstacle
+            .as_ref()
+            .filter(|_| self.affinity == VolumeAffinity::Preferred)?
+        {
+            Reason::NodeRemoved | Reason::NodeDrained | Reason::Constraints => Some(draft.now),
+            Reason::NodeDown => {
+                let down = draft.now.since(draft.store.node(self.node)?.status.since);
+                let waited = down.min(draft.tenure.unwrap_or(Duration::MAX));
+                Some(draft.now.after(LOST_NODE_WAIT.saturating_sub(waited)))
+            }
+            Reason::Missing | Reason::InDoubt | Reason::Ambiguous(_) | Reason::Apart(_) => None,
         }
     }
 }
 
-/// Places a task at its home, or lets it wait for that node. Returns false if the task may run anywhere.
+/// Places a task with its volumes, or lets it wait for them. Returns false if the task may run anywhere.
 pub(super) fn claims(
     draft: &mut Draft<'_>,
     cluster: &mut Cluster,
     needs: &Needs,
     task: &Arc<Task>,
 ) -> bool {
-    let found = draft.store.home_of(task);
-    let Some((home, affinity)) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
+    let found = Destination::of(&draft.store, task);
+    let Some(home) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
         return false;
     };
-    let name = Arc::clone(&home.node_name);
-    let placed = match cluster.index_of(home.node) {
-        None => Err(Obstacle::new("the node was removed", Some(draft.now))),
-        Some(index) => {
+    let placed = match (&home.obstacle, cluster.index_of(home.node)) {
+        (Some(reason), _) => Err(reason.to_string()),
+        (None, None) => Err(Reason::NodeRemoved.to_string()),
+        (None, Some(index)) => {
             cluster.returning_to(index, |cluster| place(draft, cluster, index, needs, task))
         }
     };
-    let Err(Obstacle { reason, moves_at }) = placed else {
+    let Err(reason) = placed else {
         return true;
     };
 
-    let outlook = match moves_at.filter(|_| affinity == VolumeAffinity::Preferred) {
+    let outlook = match home.leaves_at(draft) {
         Some(at) if at <= draft.now => return false,
         Some(at) => {
             draft.wake(Due::Placement, at);
@@ -71,25 +120,28 @@ pub(super) fn claims(
                 LOST_NODE_WAIT.as_secs()
             )
         }
-        None => format!("mend that, or give up the data with {VOLUME_AFFINITY}=none"),
+        None => home.cure,
     };
     explain_to(
         draft,
         task,
-        &format!("waiting for its data on {name}: {reason}; {outlook}"),
+        &format!("waiting for {}: {reason}; {outlook}", home.data),
     );
     true
 }
 
+/// Fails with the reason if the node cannot take the task now.
 fn place(
     draft: &mut Draft<'_>,
     cluster: &mut Cluster,
     index: usize,
     needs: &Needs,
     task: &Arc<Task>,
-) -> Result<(), Obstacle> {
+) -> Result<(), String> {
     let node = Arc::clone(&cluster.nodes[index].node);
-    check_node(draft, &node, task)?;
+    if !node.status.is_responsive() {
+        return Err("the node is silent".to_owned());
+    }
     let Some(reason) = explain::explain_node(&cluster.nodes[index], needs) else {
         assign(draft, task, cluster.take(index, needs));
         return Ok(());
@@ -102,27 +154,5 @@ fn place(
         return Ok(());
     }
     wake_for_image(draft, cluster);
-    Err(Obstacle::new(&reason, None))
-}
-
-/// Fails if the node cannot take the task, however much room it has.
-fn check_node(draft: &Draft<'_>, node: &Node, task: &Task) -> Result<(), Obstacle> {
-    let placement = &task.spec.placement;
-    let (reason, moves_at) = if node.spec.availability == Availability::Drain {
-        ("the node is drained", Some(draft.now))
-    } else if !all_match(&placement.constraints, node) {
-        ("the node does not match the constraints", Some(draft.now))
-    } else if is_gone(Some(node)) {
-        let waited = draft
-            .now
-            .since(node.status.since)
-            .min(draft.tenure.unwrap_or(Duration::MAX));
-        let rest = LOST_NODE_WAIT.saturating_sub(waited);
-        ("the node is down", Some(draft.now.after(rest)))
-    } else if !node.status.is_responsive() {
-        ("the node is silent", None)
-    } else {
-        return Ok(());
-    };
-    Err(Obstacle::new(reason, moves_at))
+    Err(reason)
 }

@@ -123,6 +123,11 @@ impl Candidate {
                 .is_some_and(|usage| usage.host_ports.binary_search(&port).is_ok())
     }
 
+    /// Returns whether the group's spec has trouble on this node.
+    pub(super) const fn has_failures(&self) -> bool {
+        self.failing || self.rejections > 0
+    }
+
     pub(super) fn of_service(&self) -> u32 {
         self.of_service
     }

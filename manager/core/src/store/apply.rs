@@ -100,7 +100,7 @@ impl Store {
             }
             Change::Delete { key, expect } => {
                 self.check(*key, *expect)?;
-                self.delete(*key)
+                self.delete(now, *key)
             }
             Change::NewTask(new) => self.new_task(now, new),
             Change::Task { id, patch } => self.patch_task(now, *id, patch),
@@ -139,9 +139,10 @@ impl Store {
                 .attachments
                 .get(&id)
                 .map(|attachment| attachment.meta.version),
-            ObjectKey::Tag(_) | ObjectKey::KeptImage(_) | ObjectKey::Stack(_) => {
-                self.get(key).map(|object| object.meta().version)
-            }
+            ObjectKey::Tag(_)
+            | ObjectKey::KeptImage(_)
+            | ObjectKey::Stack(_)
+            | ObjectKey::Volume(_) => self.get(key).map(|object| object.meta().version),
         }
     }
 
@@ -191,11 +192,9 @@ impl Store {
                 }
 
                 let after = Arc::new(after);
-                let had_homes = self.allows(Feature::VolumeAffinity);
+                let former_level = self.level();
                 self.cluster = Some(Arc::clone(&after));
-                if !had_homes && self.allows(Feature::VolumeAffinity) {
-                    self.find_homes();
-                }
+                self.migrate(now, former_level);
                 self.record(before.map(event_of), Some(event_of(after)));
             }
             Object::Node(node) => return self.set_node(now, Node::clone(node)),
@@ -235,9 +234,22 @@ impl Store {
             Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
             Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
             Object::Stack(stack) => self.put_stack(now, (**stack).clone()),
+            Object::Volume(volume) => self.put_volume(now, volume)?,
         }
 
         Ok(true)
+    }
+
+    /// Derives the state that a risen level adds.
+    fn migrate(&mut self, now: Timestamp, former_level: u32) {
+        let level = self.level();
+        let is_new = |feature: Feature| feature.is_in(level) && !feature.is_in(former_level);
+        if is_new(Feature::VolumeAffinity) {
+            self.find_homes();
+        }
+        if is_new(Feature::Volumes) {
+            self.migrate_homes(now);
+        }
     }
 
     /// Refuses an attachment whose node or network was removed, because nothing would ever delete
@@ -340,6 +352,7 @@ impl Store {
         }
         self.learn_listening(&after);
         self.track_home(before.as_deref(), &mut after);
+        self.track_volumes(now, before.as_deref(), &mut after);
         self.index.task_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.tasks.insert(after.id, Arc::clone(&after));
@@ -583,7 +596,7 @@ impl Store {
         self.set_node(now, after)
     }
 
-    fn delete(&mut self, key: ObjectKey) -> Result<bool, ApplyError> {
+    fn delete(&mut self, now: Timestamp, key: ObjectKey) -> Result<bool, ApplyError> {
         let before = match key {
             ObjectKey::Cluster(_) => return Err(ApplyError::InUse { key, user: key }),
             ObjectKey::Node(id) => match self.nodes.get(&id).cloned() {
@@ -597,6 +610,7 @@ impl Store {
 
                     self.nodes.remove(&id);
                     self.index.node_changed(Some(&node), None)?;
+                    self.release_volumes(now, id);
                     Object::Node(node)
                 }
                 None => return Ok(false),
@@ -652,6 +666,7 @@ impl Store {
             ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
             ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
             ObjectKey::Stack(id) => return Ok(self.delete_stack(id)),
+            ObjectKey::Volume(id) => return Ok(self.delete_volume(id)),
             ObjectKey::Attachment(id) => match self.attachments.remove(&id) {
                 Some(attachment) => {
                     self.index.attachment_changed(Some(&attachment), None)?;
@@ -690,6 +705,7 @@ impl Store {
 
     pub(super) fn record(&mut self, before: Option<Object>, after: Option<Object>) {
         self.track_membership(before.as_ref(), after.as_ref());
+        self.volume_index.track(before.as_ref(), after.as_ref());
         self.track_digest(before.as_ref(), after.as_ref());
         self.log.push(Event {
             version: self.version,

@@ -42,6 +42,7 @@ impl Store {
             after.drain = Some(Drain {
                 since: now,
                 deadline: deadline.unwrap_or(Drain::DEFAULT_DEADLINE),
+                ..Drain::default()
             });
         }
     }

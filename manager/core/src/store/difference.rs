@@ -19,6 +19,7 @@ impl Store {
             .chain(self.compare(&old.secrets, &self.secrets))
             .chain(self.compare(&old.configs, &self.configs))
             .chain(self.compare(&old.attachments, &self.attachments))
+            .chain(self.compare(&old.volumes, &self.volumes))
             .collect()
     }
 

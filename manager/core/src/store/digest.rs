@@ -7,7 +7,7 @@
 //!
 //! The version and the time of an object identify the entry that wrote it last. That is enough for objects that
 //! entries replace as a whole, or patch only at a known version. A patch can give the same version to different
-//! tasks, nodes and services, so their main fields count, too.
+//! tasks, nodes, services and volumes, so their main fields count, too.
 //!
 //! Managers compare only if their releases have the same level. Any change of the hash therefore needs a new level.
 
@@ -55,6 +55,15 @@ fn hash(object: &Object) -> u64 {
                 &service.endpoint,
             )));
         }
+        Object::Volume(volume) => {
+            let fields = (
+                volume.mark(),
+                volume.node,
+                volume.standing,
+                volume.users.len(),
+            );
+            hasher.write(&codec::encode(&fields));
+        }
         other => hasher.write(&codec::encode(&other.key())),
     }
     hasher.finish()
@@ -69,13 +78,15 @@ pub(super) mod tests {
     use crate::change::{Change, ObjectKey};
     use crate::store::Restore;
 
-    /// Checks that the digest, which has followed the changes, is that of a store from a snapshot.
+    /// Checks that the digest and the index of volumes, which have followed the changes, are those of a store from a snapshot.
     pub(crate) fn check(store: &Store) {
         let mut restore = Restore::new();
         store
             .snapshot()
             .for_each(|chunk| restore.push(&chunk).unwrap());
-        assert_eq!(restore.finish().unwrap().digest(), store.digest());
+        let restored = restore.finish().unwrap();
+        assert_eq!(restored.digest(), store.digest());
+        assert_eq!(restored.volume_index, store.volume_index);
     }
 
     fn with_node(name: &str, time: i64) -> Store {

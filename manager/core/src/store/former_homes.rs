@@ -15,10 +15,10 @@ use super::{Home, Store};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FormerHomes {
     /// Name of the removed service.
-    service: String,
-    volumes: BTreeSet<String>,
+    pub(super) service: String,
+    pub(super) volumes: BTreeSet<String>,
     /// Each home with the number of its slot.
-    homes: Vec<(u64, Home)>,
+    pub(super) homes: Vec<(u64, Home)>,
 }
 
 fn volumes(service: &Service) -> BTreeSet<String> {

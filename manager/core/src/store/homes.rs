@@ -1,4 +1,4 @@
-//! The home of a slot: the node on which it last ran with local volumes.
+//! The home of a slot: the node on which it last ran with local volumes. From level 4, volumes replace the homes.
 //!
 //! ## Design notes
 //! The tasks of a slot cannot tell its home, because the history is short and scaling deletes them. So the store
@@ -26,7 +26,7 @@ pub struct Home {
 }
 
 /// A task that never became healthy has no data that would be worth a tie to its node.
-fn has_run(task: &Task) -> bool {
+pub(super) fn has_run(task: &Task) -> bool {
     !task.running_since.is_zero() || task.status.state == TaskState::Complete
 }
 
@@ -65,7 +65,10 @@ impl Store {
 
     /// Updates the home for a changed task, and marks a task that is placed away from home.
     pub(super) fn track_home(&mut self, before: Option<&Task>, after: &mut Task) {
-        if !after.spec.container.has_local_volumes() || !self.allows(Feature::VolumeAffinity) {
+        if !after.spec.container.has_local_volumes()
+            || !self.allows(Feature::VolumeAffinity)
+            || self.allows(Feature::Volumes)
+        {
             return;
         }
 

@@ -34,7 +34,7 @@ enum Chunk {
     Header(Header),
     Object(Object),
     Tasks(Tasks),
-    /// Homes by service and slot. They exist from level 3.
+    /// Homes by service and slot. They exist only at level 3.
     Homes(Vec<((ServiceId, u64), Home)>),
     End {
         chunks: u64,
@@ -52,7 +52,7 @@ struct Header {
     vni_cursor: u32,
     subnet_cursor: u32,
     address_cursors: Vec<(NetworkId, u32)>,
-    /// They exist from level 3.
+    /// They exist only at level 3.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     former_homes: Vec<(StackId, Vec<FormerHomes>)>,
 }
@@ -259,6 +259,7 @@ impl Store {
         objects.extend(self.tags().cloned().map(Object::Tag));
         objects.extend(self.kept_images().cloned().map(Object::KeptImage));
         objects.extend(self.stacks().cloned().map(Object::Stack));
+        objects.extend(self.volumes().cloned().map(Object::Volume));
         objects
     }
 
@@ -490,6 +491,7 @@ impl Store {
     /// Inserts an object unchanged, including its version and times.
     fn restore_object(&mut self, object: Object) -> Result<(), ApplyError> {
         self.track_membership(None, Some(&object));
+        self.volume_index.track(None, Some(&object));
         self.track_digest(None, Some(&object));
         match object {
             Object::Cluster(cluster) => self.cluster = Some(cluster),
@@ -528,6 +530,9 @@ impl Store {
             }
             Object::Stack(stack) => {
                 self.stacks.insert(stack.id(), stack);
+            }
+            Object::Volume(volume) => {
+                self.volumes.insert(volume.id, volume);
             }
             Object::Tag(tag) => {
                 self.tags.insert(ImageNameId::of(&tag.name), tag);

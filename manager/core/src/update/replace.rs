@@ -76,7 +76,7 @@ pub(crate) fn keeps_old_task(
     let needs_room = |task: &&Arc<Task>| {
         task.status.state < TaskState::Assigned
             && !task.status.error.is_empty()
-            && draft.store.home_of(task).is_none()
+            && draft.store.tie_of(task).is_none()
     };
     let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
     let can_go_on = is_prepared
@@ -137,7 +137,7 @@ pub(crate) fn replace(
     // The new task of a slot with a home has only one node, which may have no room for it.
     let has_home = serving
         .clone()
-        .any(|task| draft.store.home_of(task).is_some());
+        .any(|task| draft.store.tie_of(task).is_some());
     let kept = match order {
         UpdateOrder::StopFirst if is_proven && !has_home => None,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => {

@@ -5,7 +5,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::extension::{Below, Extended};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::{ClusterSpec, LogDriver, ServiceSpec};
+use shoal_proto::spec::{ClusterSpec, LogDriver, ServiceSpec, VolumeAffinity};
 
 use crate::store::Store;
 
@@ -19,6 +19,9 @@ pub fn service_level(
         return Err(Failure::invalid(
             "jobs and schedules are available only after all managers are upgraded",
         ));
+    }
+    if spec.volume_affinity == Some(VolumeAffinity::Follow) {
+        store.require(Feature::Volumes, "the volume affinity follow")?;
     }
 
     let stored = own.map(|own| &own.spec);

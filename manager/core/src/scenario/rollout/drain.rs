@@ -70,6 +70,7 @@ fn without_room_the_drain_says_so_and_stops_the_tasks_at_its_deadline() {
 fn another_deadline_counts_from_its_request_also_after_a_step_of_the_clock() {
     let mut web = stuck(UpdateOrder::StartFirst);
     let drain = |seconds| ControlRequest::DrainNode {
+        keeps_volumes: false,
         id: N1,
         deadline: Some(Duration::from_secs(seconds)),
     };

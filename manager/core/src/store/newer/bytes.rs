@@ -15,8 +15,8 @@ use shoal_proto::job::Run;
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
-    NodeDescription, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus, User,
-    UserCa,
+    NodeDescription, OtherCopy, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
+    Usage, User, UserCa, Volume,
 };
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
@@ -29,6 +29,9 @@ use crate::change::Object;
 
 fn cluster() -> Object {
     let mut cluster = Cluster::default();
+    cluster.spec.default_volume_affinity = Some(VolumeAffinity::Follow);
+    cluster.spec.volume_bytes_per_second = Some(1);
+    cluster.first_level = 4;
     cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
@@ -65,7 +68,11 @@ fn node() -> Object {
         })),
         ..NodeDescription::default()
     });
-    node.drain = Some(Drain::default());
+    node.drain = Some(Drain {
+        is_deadline_set: true,
+        keeps_volumes: true,
+        ..Drain::default()
+    });
     node.offered_in = Some(1);
     node.tunnel = Some(TunnelEnd {
         key: [1; 32],
@@ -158,6 +165,17 @@ fn stack() -> Object {
     stack.into()
 }
 
+fn volume() -> Object {
+    let mut volume = Volume::default();
+    volume.set_usage(&"db".into(), 1, Some(Usage::Vacated(2)));
+    volume.copies.push(OtherCopy {
+        node: volume.node,
+        epoch: 1,
+        is_source: true,
+    });
+    volume.into()
+}
+
 /// Returns one line for each object.
 fn encoded(level: u32) -> String {
     let mut objects = vec![
@@ -175,6 +193,9 @@ fn encoded(level: u32) -> String {
     }
     if Feature::Stacks.is_in(level) {
         objects.push(stack());
+    }
+    if Feature::Volumes.is_in(level) {
+        objects.push(volume());
     }
 
     let mut lines = String::new();

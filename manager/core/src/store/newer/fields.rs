@@ -9,7 +9,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
 };
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 use crate::change::{Change, Object};
@@ -58,7 +58,7 @@ impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
             // Requests for these objects are refused below their level.
-            Self::Tag(_) | Self::KeptImage(_) => {}
+            Self::Tag(_) | Self::KeptImage(_) | Self::Volume(_) => {}
             Self::Stack(stack) => {
                 super::specs_of(Arc::make_mut(stack)).for_each(|spec| spec.restrict(level))
             }
@@ -75,6 +75,9 @@ impl Restrict for Object {
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
         self.spec.reset_extensions_above(level);
+        if !Feature::Volumes.is_in(level) {
+            self.first_level = 0;
+        }
         if !Feature::RootRotation.is_in(level) {
             self.root_ca.external_cas.clear();
             self.root_ca.rotation = None;
@@ -96,6 +99,12 @@ impl Restrict for Node {
     fn restrict(&mut self, level: u32) {
         self.description.restrict(level);
         self.status.restrict(level);
+        if !Feature::Volumes.is_in(level)
+            && let Some(drain) = &mut self.drain
+        {
+            drain.is_deadline_set = false;
+            drain.keeps_volumes = false;
+        }
         if !Feature::Encryption.is_in(level) {
             self.tunnel = None;
         }
@@ -161,6 +170,10 @@ impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         // The newer options of mounts are refused below their level.
         self.reset_extensions_above(level);
+        if !Feature::Volumes.is_in(level) {
+            self.volume_affinity
+                .take_if(|chosen| *chosen == VolumeAffinity::Follow);
+        }
         if !Feature::ClusterImages.is_in(level) {
             self.digest_source = DigestSource::Unknown;
         }

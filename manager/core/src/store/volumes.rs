@@ -1,0 +1,158 @@
+//! The volumes of the store.
+//!
+//! ## Design notes
+//! The store creates a volume while it applies the placement of a task, and keeps its [`users`] as tasks start and end.
+//! So no task reaches a node before its volume does, and the entries of a deployment carry nothing extra.
+
+mod index;
+mod migrate;
+mod ties;
+mod users;
+
+use std::sync::Arc;
+
+use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{OtherCopy, Standing, Usage, Volume, VolumeUser};
+use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::time::Timestamp;
+use shoal_proto::volume::{Origin, Storage};
+
+pub(super) use self::index::VolumeIndex;
+pub(crate) use self::index::nodes_of;
+pub use self::ties::Ties;
+pub(crate) use self::ties::attracts;
+use super::Store;
+use crate::change::{ApplyError, Object};
+
+/// Returns the volume with another copy as its current one.
+pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
+    let mut next = Volume {
+        node: copy.node,
+        epoch: copy.epoch,
+        origin: Origin::Copy { epoch: copy.epoch },
+        is_missing: false,
+        substitute: None,
+        moving: None,
+        move_failure: None,
+        ..volume.clone()
+    };
+    next.copies.retain(|other| other.node != copy.node);
+    next
+}
+
+impl Store {
+    pub fn volume(&self, id: VolumeId) -> Option<&Arc<Volume>> {
+        self.volumes.get(&id)
+    }
+
+    /// All volumes, ordered by id.
+    pub fn volumes(&self) -> impl ExactSizeIterator<Item = &Arc<Volume>> {
+        self.volumes.values()
+    }
+
+    /// Returns whether a node reports its volumes, and gets their records.
+    pub fn knows_volumes_of(&self, node: NodeId) -> bool {
+        self.allows(Feature::Volumes)
+            && self
+                .node(node)
+                .is_some_and(|node| node.supports(Feature::Volumes))
+    }
+
+    /// Returns whether a volume can come to a node. It replaces a namesake that the node has never reported.
+    pub(crate) fn has_place_for(&self, name: &str, node: NodeId) -> bool {
+        self.volume_at(name, node)
+            .is_none_or(|other| other.origin == Origin::New)
+    }
+
+    pub(super) fn put_volume(&mut self, now: Timestamp, volume: &Volume) -> Result<(), ApplyError> {
+        let namesake = self.volume_at(&volume.name, volume.node);
+        let replaces = matches!(volume.origin, Origin::Copy { .. })
+            && self.has_place_for(&volume.name, volume.node);
+        if !replaces && namesake.is_some_and(|other| other.id != volume.id) {
+            return Err(ApplyError::NameTaken {
+                kind: "volume".into(),
+                name: volume.name.clone(),
+            });
+        }
+
+        self.set_volume(now, volume.clone());
+        Ok(())
+    }
+
+    fn set_volume(&mut self, now: Timestamp, mut after: Volume) {
+        let namesake = self.volume_at(&after.name, after.node).cloned();
+        if let Some(replaced) = namesake.filter(|other| other.id != after.id) {
+            for user in &replaced.users {
+                after.set_usage(&user.service, user.slot, Some(user.usage));
+            }
+            self.delete_volume(replaced.id);
+        }
+        if self.is_needless(&after) {
+            self.delete_volume(after.id);
+            return;
+        }
+
+        let before = self.volume(after.id).cloned();
+        let order = |volume: &Volume| (volume.node, volume.epoch, volume.origin);
+        let same = before.as_ref().filter(|old| order(old) == order(&after));
+        after.ordered_in = same.map_or(self.version, |old| old.ordered_in);
+        after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
+        if self.node(after.node).is_some() {
+            after.node_name = self.node_name(after.node).into();
+        }
+
+        let after = Arc::new(after);
+        self.volumes.insert(after.id, Arc::clone(&after));
+        self.record(before.map(Object::Volume), Some(after.into()));
+    }
+
+    /// Returns whether the entry of a volume is of no use, and no report would ever delete it.
+    fn is_needless(&self, volume: &Volume) -> bool {
+        if self.node(volume.node).is_none() {
+            return !self.is_awaited(volume);
+        }
+        volume.users.is_empty() && (volume.is_of_plugin || !self.knows_volumes_of(volume.node))
+    }
+
+    /// Returns whether the cluster has to remember a volume that is gone, because a slot would start empty otherwise.
+    pub(crate) fn is_awaited(&self, volume: &Volume) -> bool {
+        let awaits = |user: &VolumeUser| {
+            let service = self.service_by_name(&user.service);
+            let chosen = service.and_then(|service| service.spec.volume_affinity);
+            user.slot != 0 && user.usage != Usage::Unmounted && chosen != Some(VolumeAffinity::None)
+        };
+        volume.storage != Storage::Shared && volume.users.iter().any(awaits)
+            || !volume.copies.is_empty()
+    }
+
+    /// Returns whether the volume existed.
+    pub(super) fn delete_volume(&mut self, id: VolumeId) -> bool {
+        let before = self.volumes.remove(&id);
+        before
+            .map(|old| self.record(Some(old.into()), None))
+            .is_some()
+    }
+
+    /// Passes the volumes of a removed node on, if its machine has joined again.
+    pub(super) fn release_volumes(&mut self, now: Timestamp, node: NodeId) {
+        for mut volume in Vec::from_iter(self.volumes_involving(node).map(|one| Volume::clone(one)))
+        {
+            volume.copies.retain(|copy| copy.node != node);
+            let heirs = Vec::from_iter(
+                volume
+                    .copies
+                    .iter()
+                    .filter(|copy| copy.epoch >= volume.epoch),
+            );
+            if let [heir] = heirs[..]
+                && volume.node == node
+                && volume.standing != Standing::InDoubt
+                && self.has_place_for(&volume.name, heir.node)
+            {
+                volume = handed_over(&volume, *heir);
+            }
+            self.set_volume(now, volume);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Turns the homes of level 3 into volumes, in the entry that raises the level.
+
+use std::sync::Arc;
+
+use shoal_proto::object::{Task, Usage};
+use shoal_proto::spec::Mount;
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use crate::store::homes::has_run;
+use crate::store::{Home, Store};
+
+impl Store {
+    pub(in crate::store) fn migrate_homes(&mut self, now: Timestamp) {
+        for ((id, slot), home) in std::mem::take(&mut self.homes) {
+            let Some(service) = self.service(id).cloned() else {
+                continue;
+            };
+            let next = Task {
+                service_id: id,
+                service_name: service.spec.name.as_str().into(),
+                service_labels: Some(Arc::new(service.spec.labels.clone())),
+                slot,
+                ..Task::default()
+            };
+            for mount in service.spec.task.container.local_volumes() {
+                self.migrate_home(now, &next, mount, &home);
+            }
+        }
+
+        let formers = std::mem::take(&mut self.former_homes);
+        for former in formers.values().flat_map(|all| all.iter().rev()) {
+            for (slot, home) in &former.homes {
+                let next = Task {
+                    service_name: former.service.as_str().into(),
+                    slot: *slot,
+                    ..Task::default()
+                };
+                for source in former.volumes.iter().cloned() {
+                    self.migrate_home(
+                        now,
+                        &next,
+                        &Mount {
+                            source,
+                            ..Mount::default()
+                        },
+                        home,
+                    );
+                }
+            }
+        }
+
+        // Readers, global services and tasks that have not started yet have no homes.
+        for task in Vec::from_iter(self.tasks().filter(|task| holds_volumes(task)).cloned()) {
+            let usage = if has_run(&task) {
+                Usage::Using
+            } else {
+                Usage::Arriving
+            };
+            self.enter(now, &task, usage);
+            if task.status.has_shared_volumes {
+                self.note_shared(now, &task);
+            }
+        }
+    }
+
+    /// `next` stands for the next task of the slot.
+    fn migrate_home(&mut self, now: Timestamp, next: &Task, mount: &Mount, home: &Home) {
+        let name = self.volume_name(next, mount, home.node, &home.node_name);
+        if let Some(name) = name.filter(|_| self.own_volume(next, mount).is_none()) {
+            let mut volume = self.volume_for(next, mount, name, home.node);
+            volume.node_name = Arc::clone(&home.node_name);
+            let usage = home.vacated.map_or(Usage::Using, Usage::Vacated);
+            self.set_usage(now, volume, next, Some(usage));
+        }
+    }
+}
+
+fn holds_volumes(task: &Task) -> bool {
+    (task.desired_state <= TaskState::Running || task.is_on_standby)
+        && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
+        && task.spec.container.named_volumes().next().is_some()
+}

@@ -1,0 +1,274 @@
+//! Decides which volumes tie a task to a node.
+//!
+//! ## Design notes
+//! A slot keeps its own volumes, whatever namesakes exist. Only a slot without one looks at the namesakes, and there
+//! the use by services counts for more than the report of a node. So no node attracts a task whose data lies elsewhere.
+
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
+use shoal_proto::spec::{Availability, ContainerSpec, Mount, ServiceSpec, VolumeAffinity};
+use shoal_proto::template::Values;
+use shoal_proto::volume::Storage;
+
+use crate::constraint::all_match;
+use crate::store::Store;
+
+#[derive(Debug, Clone)]
+pub struct Ties<'a> {
+    /// The slot's own volumes come first. They may lie on different nodes.
+    pub volumes: Vec<&'a Arc<Volume>>,
+    /// Namesakes between which a user has to decide.
+    pub ambiguous: Vec<&'a Arc<Volume>>,
+    /// A sharer does not leave a volume with which its writer stays, so the firmest affinity counts.
+    pub affinity: VolumeAffinity,
+}
+
+/// The reason to take a volume for the current one among its namesakes, from the weakest to the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    Left,
+    Reported,
+    FormerUse,
+    /// A service has a volume on each of its nodes, so any of them will do.
+    Spread,
+    /// A job or a reader uses it.
+    Visitor,
+    Writer,
+    /// Another slot of the same job uses it.
+    Sibling,
+    Chosen,
+}
+
+/// Returns whether a slot without a volume of this name should come to this one.
+pub(crate) fn attracts(volume: &Volume) -> bool {
+    volume.storage != Storage::Shared
+        && volume.standing != Standing::Forgotten
+        && (volume.standing != Standing::Blank || !volume.users.is_empty())
+}
+
+impl Store {
+    /// Returns the affinity of a service's new tasks, with the cluster's default.
+    pub fn volume_affinity(&self, spec: &ServiceSpec) -> VolumeAffinity {
+        self.affinity_with(spec, &spec.task.container)
+    }
+
+    pub fn affinity_of_task(&self, task: &Task) -> VolumeAffinity {
+        let service = self.service(task.service_id);
+        service.map_or(VolumeAffinity::None, |service| {
+            self.affinity_with(&service.spec, &task.spec.container)
+        })
+    }
+
+    fn affinity_with(&self, spec: &ServiceSpec, container: &ContainerSpec) -> VolumeAffinity {
+        let is_single = spec.is_single() && container.named_volumes().next().is_some();
+        match self
+            .cluster()
+            .filter(|_| is_single && self.allows(Feature::Volumes))
+        {
+            Some(cluster) => spec
+                .volume_affinity
+                .unwrap_or(cluster.default_volume_affinity()),
+            None => spec.affinity_of(container),
+        }
+    }
+
+    /// Returns how firmly data ties a task to a node, at any level of the cluster; `None` if any node will do.
+    pub fn tie_of(&self, task: &Task) -> Option<VolumeAffinity> {
+        task.spec.container.named_volumes().next()?;
+        if !self.allows(Feature::Volumes) {
+            return self.home_of(task).map(|(_, affinity)| affinity);
+        }
+        let ties = self.ties(task);
+        (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.affinity)
+    }
+
+    /// Returns the volumes that a placed task has on its node, or those to which an unplaced task has to go.
+    pub fn ties(&self, task: &Task) -> Ties<'_> {
+        let Some(node) = task.node_id else {
+            return self.seek(task);
+        };
+        let mounts = self.tying_mounts(task);
+        let found = mounts
+            .filter_map(|mount| self.volume_at(&self.volume_name(task, mount, node, "")?, node));
+        self.tied(
+            task,
+            found
+                .filter(|volume| volume.storage != Storage::Shared)
+                .collect(),
+        )
+    }
+
+    /// Returns the names that the volumes of a task have on a node, each with its mount.
+    pub fn volume_names<'a>(&self, task: &'a Task, node: NodeId) -> Vec<(String, &'a Mount)> {
+        let mounts = task.spec.container.named_volumes();
+        mounts
+            .filter_map(|mount| Some((self.volume_name(task, mount, node, "")?, mount)))
+            .collect()
+    }
+
+    /// `last_name` stands in for the hostname of a removed node. Returns `None` for a template that nodes reject.
+    pub(super) fn volume_name(
+        &self,
+        task: &Task,
+        mount: &Mount,
+        node: NodeId,
+        last_name: &str,
+    ) -> Option<String> {
+        let known = self.node(node).and_then(|node| node.description.as_ref());
+        let values = Values {
+            task,
+            node_id: node,
+            node_hostname: known.map_or(last_name, |known| &known.hostname),
+            architecture: known.map_or("", |known| &known.platform.architecture),
+            os: known.map_or("", |known| &known.platform.os),
+        };
+        values
+            .expand(&mount.source)
+            .ok()
+            .filter(|name| !name.is_empty())
+    }
+
+    /// Returns whether a mount would lead to a volume, if the task ran on the volume's node.
+    pub(super) fn leads_to(&self, task: &Task, mount: &Mount, volume: &Volume) -> bool {
+        self.volume_name(task, mount, volume.node, &volume.node_name)
+            .is_some_and(|name| name == volume.name)
+    }
+
+    pub(super) fn is_single(&self, task: &Task) -> bool {
+        self.service(task.service_id)
+            .is_some_and(|service| service.spec.is_single())
+    }
+
+    fn tying_mounts<'a>(&self, task: &'a Task) -> impl Iterator<Item = &'a Mount> + use<'a> {
+        let is_tied = self.affinity_of_task(task) != VolumeAffinity::None;
+        let is_single = self.is_single(task);
+        task.spec
+            .container
+            .named_volumes()
+            .filter(move |mount| is_tied && (is_single || !mount.read_only))
+    }
+
+    /// Returns the ties of a task as if it had no node.
+    pub(super) fn seek(&self, task: &Task) -> Ties<'_> {
+        let mut volumes = Vec::new();
+        let mut choices = Vec::new();
+        for mount in self.tying_mounts(task) {
+            match self.own_volume(task, mount) {
+                Some(own) => volumes.extend((own.storage != Storage::Shared).then_some(own)),
+                None => choices.extend(self.best_namesakes(task, mount)),
+            }
+        }
+
+        let has_own = !volumes.is_empty();
+        let mut ambiguous = Vec::new();
+        // A clear choice tells the node for the others.
+        choices.sort_by_key(|(_, best)| best.len());
+        for (claim, best) in choices {
+            let node = volumes.first().map(|volume| volume.node);
+            let is_any = matches!(claim, Claim::Spread | Claim::Sibling);
+            let is_optional = node.is_some() && is_any
+                || has_own && self.tied(task, best.clone()).affinity == VolumeAffinity::Preferred;
+            match best.iter().find(|volume| Some(volume.node) == node) {
+                Some(beside) => volumes.push(beside),
+                None if is_optional => {}
+                None if is_any || best.len() == 1 => {
+                    volumes.extend(
+                        best.into_iter()
+                            .min_by_key(|one| !self.takes_tasks(one.node)),
+                    );
+                }
+                None => ambiguous = best,
+            }
+        }
+        Ties {
+            ambiguous,
+            ..self.tied(task, volumes)
+        }
+    }
+
+    fn takes_tasks(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|node| {
+            node.status.is_responsive() && node.spec.availability == Availability::Active
+        })
+    }
+
+    fn tied<'a>(&self, task: &Task, volumes: Vec<&'a Arc<Volume>>) -> Ties<'a> {
+        let shared = volumes.iter().filter(|_| self.is_single(task));
+        let affinity = shared
+            .flat_map(|volume| self.slots_of_volume(volume))
+            .filter(|(service, _)| is_single_writer(&service.spec))
+            .map(|(service, _)| self.volume_affinity(&service.spec))
+            .fold(self.affinity_of_task(task), Ord::max);
+        Ties {
+            volumes,
+            ambiguous: Vec::new(),
+            affinity,
+        }
+    }
+
+    /// A slot has left its volume only when a task has started elsewhere, so an arrival comes second.
+    pub(super) fn own_volume(&self, task: &Task, mount: &Mount) -> Option<&Arc<Volume>> {
+        let usage = |volume: &Volume| volume.usage(&task.service_name, task.slot);
+        self.volumes_of_slot(&task.service_name, task.slot)
+            .filter(|volume| {
+                usage(volume) != Some(Usage::Left) && self.leads_to(task, mount, volume)
+            })
+            .min_by_key(|volume| usage(volume) == Some(Usage::Arriving))
+    }
+
+    /// Returns the volumes with the strongest claim among those that the task's constraints allow.
+    fn best_namesakes(&self, task: &Task, mount: &Mount) -> Option<(Claim, Vec<&Arc<Volume>>)> {
+        let is_one = self.is_single(task) || mount.source.contains(".Task.Slot");
+        if !is_one || mount.source.contains(".Node.") {
+            return None;
+        }
+
+        let name = self.volume_name(task, mount, NodeId::default(), "")?;
+        let constraints = &task.spec.placement.constraints;
+        let claims: Vec<_> = self
+            .volumes_named(&name)
+            .filter(|volume| attracts(volume) && (volume.is_of_plugin || !names_plugin(mount)))
+            .filter(|volume| {
+                self.node(volume.node)
+                    .is_none_or(|node| all_match(constraints, node))
+            })
+            .map(|volume| (self.claim(task, volume), volume))
+            .collect();
+        let best = claims.iter().map(|(claim, _)| *claim).max()?;
+        let volumes = claims.into_iter().filter(|(claim, _)| *claim == best);
+        Some((best, volumes.map(|(_, volume)| volume).collect()))
+    }
+
+    fn claim(&self, task: &Task, volume: &Volume) -> Claim {
+        if volume.standing == Standing::Chosen {
+            return Claim::Chosen;
+        }
+        let claims = volume
+            .users
+            .iter()
+            .map(|user| self.claim_of_user(task, user));
+        claims.max().unwrap_or(Claim::Reported)
+    }
+
+    fn claim_of_user(&self, task: &Task, user: &VolumeUser) -> Claim {
+        match (user.usage, self.service_of_user(user)) {
+            (Usage::Left, _) => Claim::Left,
+            (Usage::Vacated(_), _) | (_, None) => Claim::FormerUse,
+            (_, Some(service)) if service.id == task.service_id => Claim::Sibling,
+            (_, Some(service)) if is_single_writer(&service.spec) => Claim::Writer,
+            (_, Some(service)) if service.spec.is_single() => Claim::Visitor,
+            (_, Some(_)) => Claim::Spread,
+        }
+    }
+}
+
+pub(super) fn names_plugin(mount: &Mount) -> bool {
+    !matches!(mount.volume_driver.as_str(), "" | "local")
+}
+
+fn is_single_writer(spec: &ServiceSpec) -> bool {
+    spec.is_single() && !spec.mode.is_job() && spec.task.container.has_local_volumes()
+}

@@ -1,0 +1,50 @@
+//! The cluster's knowledge of named volumes: the reports of nodes, the orders to them, and the decisions of users.
+//!
+//! The store keeps the users of each volume, and tells which volumes tie a task (`store/volumes.rs`).
+
+pub(crate) mod decide;
+mod record;
+pub mod report;
+pub(crate) mod sharers;
+mod state;
+mod wait;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{OtherCopy, Volume};
+
+pub(crate) use self::record::record;
+pub use self::record::records;
+pub use self::state::{State, left_by, services, state};
+pub(crate) use self::wait::wait_for;
+pub use self::wait::{Reason, Wait, wait_of};
+use crate::store::{Store, handed_over};
+
+/// Returns a volume after its move, when the target has a verified copy.
+pub fn switched(store: &Store, volume: &Volume, to: NodeId) -> Volume {
+    let copy = OtherCopy {
+        node: to,
+        epoch: volume.epoch,
+        is_source: false,
+    };
+    promoted(store, volume, copy, true)
+}
+
+/// Returns a volume whose current copy is `copy`, with an epoch that no other copy has. With `retires`, that copy has
+/// all data of the former one.
+fn promoted(store: &Store, volume: &Volume, copy: OtherCopy, retires: bool) -> Volume {
+    let mut next = handed_over(volume, copy);
+    next.epoch = next_epoch(volume);
+    if store.node(volume.node).is_some() {
+        next.copies.push(OtherCopy {
+            node: volume.node,
+            epoch: volume.epoch,
+            is_source: retires,
+        });
+    }
+    next
+}
+
+fn next_epoch(volume: &Volume) -> u64 {
+    let epochs = volume.copies.iter().map(|copy| copy.epoch);
+    epochs.fold(volume.epoch, u64::max) + 1
+}

@@ -1,0 +1,193 @@
+//! The decisions of users: which data is current, and which is given up.
+
+use std::sync::Arc;
+
+use shoal_proto::error::Failure;
+use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::volume::Origin;
+
+use super::{next_epoch, promoted};
+use crate::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
+use crate::constraint::all_match;
+use crate::store::Store;
+
+/// Makes the data on a node the current one. Tasks that have to use it restart there.
+pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Change>, Failure> {
+    store.require(Feature::Volumes, "choosing a volume")?;
+    let mut chosen = current_on(store, name, node)?;
+    chosen.standing = Standing::Chosen;
+    for user in chosen
+        .users
+        .iter_mut()
+        .filter(|user| user.usage == Usage::Left)
+    {
+        user.usage = Usage::Using;
+    }
+
+    let mut changes = Vec::new();
+    for other in store.volumes_named(name) {
+        check_at_rest(other)?;
+        if other.node == node {
+            continue;
+        }
+
+        if other.id != chosen.id {
+            let rest = take_users(store, other, &mut chosen);
+            changes.extend((rest != **other).then(|| Change::update(rest)));
+        }
+        let is_taken = |task: &&Arc<Task>| {
+            task.slot != 0 && chosen.usage(&task.service_name, task.slot).is_some()
+        };
+        changes.extend(
+            store
+                .tasks_of_volume(other)
+                .filter(is_taken)
+                .map(|task| stop(task)),
+        );
+    }
+    changes.push(Change::update(chosen));
+    Ok(changes)
+}
+
+/// Returns the volume to which the data on a node belongs, with that data as its current copy.
+fn current_on(store: &Store, name: &str, node: NodeId) -> Result<Volume, Failure> {
+    for volume in store
+        .volumes_named(name)
+        .filter(|_| store.has_place_for(name, node))
+    {
+        if let Some(copy) = volume.copies.iter().find(|copy| copy.node == node) {
+            return Ok(promoted(store, volume, *copy, false));
+        }
+    }
+
+    let found = store
+        .volume_at(name, node)
+        .filter(|_| store.node(node).is_some());
+    let Some(volume) = found.filter(|one| !one.is_missing || one.substitute.is_some()) else {
+        let node = store.node_name(node);
+        return Err(Failure::not_found(format!(
+            "node {node} has no volume {name}: `shoal volume ls --cluster` shows the nodes that have one"
+        )));
+    };
+
+    let mut next = Volume::clone(volume);
+    if volume.is_missing || volume.standing == Standing::InDoubt {
+        next.origin = next.substitute.take().unwrap_or(volume.origin);
+        next.is_missing = false;
+        next.epoch = next_epoch(volume);
+        if let Origin::Copy { epoch } = next.origin {
+            next.epoch = next.epoch.max(epoch + 1);
+        }
+        // The source of an earlier move may now have data that the current copy lacks.
+        next.copies
+            .iter_mut()
+            .for_each(|copy| copy.is_source = false);
+    }
+    Ok(next)
+}
+
+/// Moves the users that belong with `chosen` there, and returns `other` without them. Services that spread keep their
+/// volumes, and so do those whose constraints exclude the node.
+fn take_users(store: &Store, other: &Volume, chosen: &mut Volume) -> Volume {
+    let node = store.node(chosen.node);
+    let comes = |user: &VolumeUser| match store.service_by_name(&user.service) {
+        Some(service) => {
+            let constraints = &service.spec.task.placement.constraints;
+            let is_of_slot = !service
+                .spec
+                .task
+                .container
+                .named_volumes()
+                .any(|mount| mount.source == other.name);
+            (service.spec.is_single() || is_of_slot)
+                && node.is_some_and(|node| all_match(constraints, node))
+        }
+        None => true,
+    };
+
+    let mut rest = other.clone();
+    if rest.standing == Standing::Chosen {
+        rest.standing = Standing::Ordinary;
+    }
+    for user in other.users.iter().filter(|user| user.slot != 0) {
+        if chosen.usage(&user.service, user.slot).is_some() || comes(user) {
+            rest.set_usage(&user.service, user.slot, None);
+            if user.usage != Usage::Left {
+                chosen.set_usage(&user.service, user.slot, Some(user.usage));
+            }
+        }
+    }
+    rest
+}
+
+/// Gives the data of a volume up. If tasks still use the volume, only the slots that have left it give it up.
+pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure> {
+    store.require(Feature::Volumes, "forgetting a volume")?;
+    let volume = store
+        .volume(id)
+        .ok_or_else(|| Failure::not_found(format!("volume {id} not found")))?;
+    check_at_rest(volume)?;
+
+    let mut next = Volume::clone(volume);
+    let node = store.node(volume.node);
+    let is_reachable = node.is_some_and(|node| node.status.is_responsive());
+    let runs = |task: &&Arc<Task>| is_reachable && task.status.state >= TaskState::Starting;
+    if let Some(task) = store.tasks_of_volume(volume).find(runs) {
+        if !volume.is_left() {
+            let task = store.place(task);
+            return Err(Failure::conflict(format!(
+                "the volume {} is in use by {task}: stop or remove that service first",
+                volume.name
+            )));
+        }
+        next.users.retain(|user| user.usage != Usage::Left);
+        return Ok(vec![Change::update(next)]);
+    }
+
+    let tied = store
+        .tasks_of_volume(volume)
+        .filter(|task| store.tie_of(task).is_some());
+    let mut changes = Vec::from_iter(tied.map(|task| stop(task)));
+    // The entry stays as long as a node has data, whose next report would otherwise bring the volume back.
+    if node.is_none() || volume.is_missing {
+        let mut copies = volume.copies.iter();
+        let Some(copy) = copies.find(|copy| store.has_place_for(&volume.name, copy.node)) else {
+            changes.push(Change::Delete {
+                key: ObjectKey::Volume(id),
+                expect: Expect::Version(volume.meta.version),
+            });
+            return Ok(changes);
+        };
+        next = promoted(store, volume, *copy, false);
+    }
+    next.users.clear();
+    next.standing = Standing::Forgotten;
+    next.move_failure = None;
+    changes.push(Change::update(next));
+    Ok(changes)
+}
+
+fn check_at_rest(volume: &Volume) -> Result<(), Failure> {
+    let name = &volume.name;
+    match volume.moving {
+        None => Ok(()),
+        Some(_) => Err(Failure::conflict(format!(
+            "the volume {name} is moving: try again when the move has ended"
+        ))),
+    }
+}
+
+fn stop(task: &Task) -> Change {
+    let patch = TaskPatch {
+        desired_state: Some(TaskState::Shutdown),
+        standby: Some(Standby::GiveUp),
+        ..TaskPatch::default()
+    };
+    Change::Task {
+        id: task.id,
+        patch: Box::new(patch),
+    }
+}

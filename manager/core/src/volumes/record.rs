@@ -1,0 +1,68 @@
+//! Derives each node's order about a volume.
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{MovePhase, Standing, Volume, VolumeMove};
+use shoal_proto::volume::{Duty, Transfer, VolumeRecord};
+
+use crate::store::Store;
+
+pub fn records(store: &Store, node: NodeId) -> impl Iterator<Item = VolumeRecord> {
+    store
+        .volumes_involving(node)
+        .filter_map(move |volume| record(store, volume, node))
+}
+
+pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<VolumeRecord> {
+    if volume.is_of_plugin || !store.knows_volumes_of(node) {
+        return None;
+    }
+
+    let incoming = volume.moving.as_ref().filter(|moving| moving.to == node);
+    let duty = match incoming {
+        Some(moving) => Duty::Receive(transfer(store, moving, volume.node)),
+        None if volume.node == node => duty_of_holder(store, volume),
+        None => duty_of_other(volume, node)?,
+    };
+    Some(VolumeRecord {
+        name: volume.name.clone(),
+        mark: volume.mark(),
+        duty,
+        images: incoming
+            .map(|moving| moving.images.clone())
+            .unwrap_or_default(),
+    })
+}
+
+fn duty_of_holder(store: &Store, volume: &Volume) -> Duty {
+    match &volume.moving {
+        _ if volume.standing == Standing::InDoubt => Duty::Close,
+        Some(moving) => Duty::Send(transfer(store, moving, moving.to)),
+        None => Duty::Hold {
+            origin: volume.origin,
+            is_needed: store.is_volume_needed(volume),
+        },
+    }
+}
+
+fn duty_of_other(volume: &Volume, node: NodeId) -> Option<Duty> {
+    let copy = volume.copies.iter().find(|copy| copy.node == node)?;
+    if copy.is_source && volume.is_confirmed() {
+        return Some(Duty::Retire);
+    }
+
+    // A machine that has joined again, or a clone of one, must be able to run the tasks of global services.
+    let is_global = volume.users.iter().all(|user| user.slot == 0);
+    (copy.epoch != volume.epoch || !is_global).then_some(Duty::Close)
+}
+
+fn transfer(store: &Store, moving: &VolumeMove, peer: NodeId) -> Transfer {
+    Transfer {
+        peer,
+        peer_addr: store.node(peer).and_then(|node| node.status.addr),
+        attempt: moving.attempt,
+        is_last_pass: moving.phase == MovePhase::Finishing,
+        bytes_per_second: store
+            .cluster()
+            .and_then(|cluster| cluster.spec.volume_bytes_per_second),
+    }
+}

@@ -1,0 +1,105 @@
+//! Finds the single replicas and jobs that have to run on one node, because volumes connect them.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::level::Feature;
+use shoal_proto::object::Node;
+use shoal_proto::spec::ServiceSpec;
+use shoal_proto::stack::NAMESPACE_LABEL;
+
+use crate::constraint::all_match;
+use crate::store::{Store, attracts};
+
+/// Number of services at which the search ends.
+const MAX_SHARERS: usize = 64;
+
+/// Returns the names of the volumes that a service shares with others. A template usually gives a name of its own.
+pub(crate) fn shared_names(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let names = spec
+        .task
+        .container
+        .named_volumes()
+        .map(|mount| mount.source.as_str());
+    names.filter(|name| spec.is_single() && !name.contains("{{"))
+}
+
+/// Returns a service and all that its volumes connect with it. Members of its stack count before they are created.
+pub(crate) fn connected<'a>(store: &'a Store, spec: &'a ServiceSpec) -> Vec<&'a ServiceSpec> {
+    let stack = spec
+        .labels
+        .get(NAMESPACE_LABEL)
+        .and_then(|name| store.stack_by_name(name));
+    let mut found = vec![spec];
+    let mut open = Vec::from_iter(shared_names(spec));
+    let mut seen = BTreeSet::new();
+    while let Some(name) = open.pop().filter(|_| found.len() < MAX_SHARERS) {
+        if !seen.insert(name) {
+            continue;
+        }
+
+        let members = stack
+            .into_iter()
+            .flat_map(|stack| stack.revision.spec.services.values());
+        let existing = store
+            .services_mounting(name)
+            .take(MAX_SHARERS)
+            .map(|one| &one.spec);
+        for other in members.map(|one| &one.spec).chain(existing) {
+            if shared_names(other).any(|one| one == name)
+                && found.iter().all(|one| one.name != other.name)
+            {
+                found.push(other);
+                open.extend(shared_names(other));
+            }
+        }
+    }
+    found
+}
+
+/// Returns a warning for each volume from which the constraints of a service keep it away.
+pub(crate) fn parting_warnings(store: &Store, spec: &ServiceSpec) -> Vec<String> {
+    let names = BTreeSet::from_iter(shared_names(spec).filter(|_| store.allows(Feature::Volumes)));
+    names
+        .into_iter()
+        .filter_map(|name| parting_warning(store, spec, name))
+        .collect()
+}
+
+fn parting_warning(store: &Store, spec: &ServiceSpec, name: &str) -> Option<String> {
+    let fits = |spec: &ServiceSpec, node: &Node| all_match(&spec.task.placement.constraints, node);
+    if store
+        .volumes_of_service(&spec.name)
+        .any(|own| own.name == name)
+    {
+        return None;
+    }
+
+    let volumes = Vec::from_iter(store.volumes_named(name).filter(|volume| attracts(volume)));
+    let used = volumes.iter().any(|volume| !volume.users.is_empty());
+    let mut wanted = volumes
+        .iter()
+        .filter(|volume| !used || !volume.users.is_empty());
+    let place = match wanted.clone().next() {
+        Some(_) if wanted.any(|one| store.node(one.node).is_none_or(|node| fits(spec, node))) => {
+            return None;
+        }
+        Some(volume) => format!("on {}", volume.node_name),
+        None => {
+            let others = store
+                .services_mounting(name)
+                .take(MAX_SHARERS)
+                .map(|one| &one.spec);
+            let mut sharers = others.filter(|other| other.is_single() && other.name != spec.name);
+            let apart = sharers.find(|other| {
+                !store
+                    .nodes()
+                    .any(|node| fits(spec, node) && fits(other, node))
+            })?;
+            format!("of {}", apart.name)
+        }
+    };
+    Some(format!(
+        "constraints keep the service away from the volume {name} {place}, so it gets a separate volume of \
+         that name: to share the data, change the constraints"
+    ))
+}

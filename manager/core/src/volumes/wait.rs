@@ -1,0 +1,148 @@
+//! The reasons why a task cannot get to its data, with their cures.
+
+use std::fmt;
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{NodeState, Standing, Task, Volume};
+use shoal_proto::spec::Availability;
+use shoal_proto::task_state::TaskState;
+
+use crate::constraint::all_match;
+use crate::store::{Store, Ties};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wait<'a> {
+    pub volume: &'a Arc<Volume>,
+    pub reason: Reason,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    NodeRemoved,
+    NodeDown,
+    NodeDrained,
+    Constraints,
+    Missing,
+    InDoubt,
+    /// The names of the nodes that have namesakes.
+    Ambiguous(Vec<String>),
+    /// The name of the node that has another volume of the task.
+    Apart(String),
+}
+
+/// Number of nodes that a message names.
+const NAMED_NODES: usize = 5;
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NodeRemoved => f.write_str("the node was removed"),
+            Self::NodeDown => f.write_str("the node is down"),
+            Self::NodeDrained => f.write_str("the node is drained"),
+            Self::Constraints => f.write_str("the node does not match the constraints"),
+            Self::Missing => f.write_str("the volume is missing on the node"),
+            Self::InDoubt => f.write_str("another node may have a newer copy"),
+            Self::Apart(node) => write!(f, "another volume of the task is on {node}"),
+            Self::Ambiguous(nodes) => {
+                let named = nodes[..nodes.len().min(NAMED_NODES)].join(", ");
+                let rest = if nodes.len() > NAMED_NODES {
+                    " and others"
+                } else {
+                    ""
+                };
+                write!(
+                    f,
+                    "several nodes have a volume of this name ({named}{rest})"
+                )
+            }
+        }
+    }
+}
+
+impl Reason {
+    /// Returns the reason why a node cannot take a task, however much room it has.
+    pub(crate) fn of_node(store: &Store, id: NodeId, task: &Task) -> Option<Self> {
+        match store.node(id) {
+            Some(node) if node.spec.availability == Availability::Drain => Some(Self::NodeDrained),
+            Some(node) if !all_match(&task.spec.placement.constraints, node) => {
+                Some(Self::Constraints)
+            }
+            _ => Self::of_absence(store, id),
+        }
+    }
+
+    pub(super) fn of_absence(store: &Store, id: NodeId) -> Option<Self> {
+        match store.node(id).map(|node| node.status.state) {
+            None => Some(Self::NodeRemoved),
+            Some(NodeState::Down | NodeState::Disconnected) => Some(Self::NodeDown),
+            Some(_) => None,
+        }
+    }
+
+    pub(super) fn of_copy(volume: &Volume) -> Option<Self> {
+        match volume.standing {
+            Standing::InDoubt => Some(Self::InDoubt),
+            _ => volume.is_missing.then_some(Self::Missing),
+        }
+    }
+
+    /// Returns the commands that end the wait for a volume.
+    pub(super) fn cure(&self, store: &Store, volume: &Volume) -> String {
+        let Volume {
+            name, node_name, ..
+        } = volume;
+        let newest = volume.copies.iter().max_by_key(|copy| copy.epoch);
+        let other = newest.map(|copy| store.node_name(copy.node));
+        let first = match (self, other) {
+            (Self::Ambiguous(_), _) => {
+                return format!("choose one with `shoal volume use {name} NODE`");
+            }
+            (Self::Apart(node), _) => format!("run `shoal volume move {name} {node}`"),
+            (Self::NodeDrained, _) => "make the node active".to_owned(),
+            (Self::Constraints, _) => "change the constraints".to_owned(),
+            (_, Some(node)) => {
+                format!("take the copy on {node} with `shoal volume use {name} {node}`")
+            }
+            (Self::NodeDown, _) => "bring the node back".to_owned(),
+            _ => format!("name a node that has the data with `shoal volume use {name} NODE`"),
+        };
+        format!("{first}, or give up the data with `shoal volume forget {name} {node_name}`")
+    }
+}
+
+impl Wait<'_> {
+    pub fn cure(&self, store: &Store) -> String {
+        self.reason.cure(store, self.volume)
+    }
+}
+
+/// Returns the reason why a task that has not started waits for a volume. Moves and a lack of room are not among them.
+pub fn wait_of<'a>(store: &'a Store, task: &Task) -> Option<Wait<'a>> {
+    if task.status.state >= TaskState::Starting || task.desired_state > TaskState::Running {
+        return None;
+    }
+    wait_for(store, task, &store.ties(task))
+}
+
+pub(crate) fn wait_for<'a>(store: &Store, task: &Task, ties: &Ties<'a>) -> Option<Wait<'a>> {
+    if let Some(volume) = ties.ambiguous.first() {
+        let nodes = ties.ambiguous.iter().map(|one| one.node_name.to_string());
+        return Some(Wait {
+            volume,
+            reason: Reason::Ambiguous(nodes.collect()),
+        });
+    }
+
+    let first = ties.volumes.first()?;
+    ties.volumes.iter().find_map(|volume| {
+        let apart = (volume.node != first.node).then(|| Reason::Apart(first.node_name.to_string()));
+        // No affinity may leave while a newer copy is in reach.
+        let doubt = Reason::of_copy(volume).filter(|reason| *reason == Reason::InDoubt);
+        let reason = doubt
+            .or(apart)
+            .or(Reason::of_node(store, volume.node, task))
+            .or(Reason::of_copy(volume))?;
+        Some(Wait { volume, reason })
+    })
+}
