@@ -562,6 +562,11 @@ fn start_background_tasks(inner: &Arc<Inner>) -> Result<(), Failure> {
         .tasks
         .spawn(stopping.run_until_cancelled_owned(warnings.log()));
     inner.tasks.spawn(unsaved::keep_saving(Arc::clone(inner)));
+    let expiry = volumes::Volumes::new(Arc::clone(inner)).keep_expiring();
+    let stopping = inner.stopping.clone();
+    inner
+        .tasks
+        .spawn(stopping.run_until_cancelled_owned(expiry));
     Ok(())
 }
 

@@ -11,35 +11,43 @@
 //!   ([`VolumeUsers`]).
 //! - Files in a volume are only opened below a directory handle, so that symbolic links cannot lead
 //!   out of the volume.
+//! - The module `copies` has the states that a cluster gives to volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_engine_sys::mount;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::time::Timestamp;
+use tokio::sync::watch;
 
 use shoal_image::folders::{open_or_make, remove_leftover};
-use shoal_model::{Filters, Volume, VolumeCreate, VolumeUsage, VolumesPruneReport};
+use shoal_model::{Volume, VolumeCreate};
 
+mod copies;
 mod discovery;
 mod drivers;
+mod durable;
+mod hidden;
 pub(crate) mod name;
+mod needs;
 mod options;
 mod plugin;
 mod plugin_volume;
 mod plugins;
+mod record;
+mod remove;
 mod server;
+mod transfer;
+mod usage;
 
 /// Hides the passwords in mount options. Two commas stand for a comma in a password.
 fn without_passwords(options: &str) -> String {
@@ -58,9 +66,15 @@ fn without_passwords(options: &str) -> String {
 #[cfg(test)]
 mod tests;
 
-use options::MountSource;
+use hidden::HiddenCopies;
+pub use needs::Needs;
+use needs::StoredNeeds;
 pub(crate) use plugin_volume::Lease;
 use plugins::Plugins;
+pub(crate) use record::AccessGuard;
+use record::{Known, Record};
+pub use transfer::{Description, Incoming, Outgoing, Progress};
+pub use usage::CopyUsage;
 
 /// Name of the built-in driver.
 pub(crate) const LOCAL: &str = "local";
@@ -75,6 +89,11 @@ const STAGE: &str = "filling";
 
 /// Name of the file that holds a volume's record.
 const RECORD: &str = "volume.json";
+
+/// Empty file that closes a volume. Unlike a new record, it fits on a full disk, from which data must be able to move.
+const CLOSED: &str = "closed";
+/// Folder in a hidden copy with the copier's notes for the next pass.
+const COPIER: &str = "copier";
 
 /// Arguments of [`VolumeStore::open`].
 #[derive(Debug, Clone)]
@@ -95,68 +114,10 @@ pub struct VolumeStoreOptions {
 pub trait VolumeUsers: Send + Sync {
     /// Returns the ids of the containers that refer to the volume.
     fn users(&self, volume: &str) -> Vec<String>;
-}
 
-/// Content of `volume.json`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Record {
-    created: Timestamp,
-    labels: Option<BTreeMap<String, String>>,
-    options: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Debug)]
-struct Known {
-    record: Record,
-    source: Option<MountSource>,
-    /// Whether the record is damaged, so that the labels are unknown.
-    is_damaged: bool,
-    /// Whether the record is damaged and there is no local data. The data is then probably on a share.
-    has_lost_options: bool,
-    /// Ids of the running containers that the volume is mounted for.
-    mounted_for: Mutex<BTreeSet<String>>,
-}
-
-impl Known {
-    /// Reads the volume in a folder. An administrator may have put the folder there, or a link to another
-    /// disk. The link counts even while that disk is missing, so that no empty volume takes its name.
-    fn find(folder: &Path) -> Option<Self> {
-        let kind = folder.symlink_metadata().ok()?.file_type();
-        if !kind.is_dir() && !kind.is_symlink() {
-            return None;
-        }
-        let read = std::fs::read(folder.join(RECORD));
-        let read = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        let is_damaged = read
-            .as_ref()
-            .is_err_and(|error: &io::Error| error.kind() != io::ErrorKind::NotFound);
-        let is_empty =
-            || std::fs::read_dir(folder.join(DATA)).is_ok_and(|mut files| files.next().is_none());
-        // The volume's data is worth more than its record.
-        let record: Record = read.unwrap_or_else(|error: io::Error| {
-            let options = options::of_dockerd(folder);
-            if options.is_none() {
-                tracing::warn!(
-                    volume = %folder.display(), %error,
-                    "cannot read the record of a volume; using default options"
-                );
-            }
-            let since_epoch = folder.metadata().map_or(0, |found| found.mtime());
-            Record {
-                created: Timestamp::from_seconds(since_epoch),
-                options,
-                ..Record::default()
-            }
-        });
-        let source = options::parse(record.options.as_ref().unwrap_or(&BTreeMap::new()));
-        Some(Self {
-            record,
-            source: source.unwrap_or_default(),
-            is_damaged,
-            has_lost_options: is_damaged && is_empty(),
-            mounted_for: Mutex::default(),
-        })
+    /// Names one of these containers that belongs to no task.
+    fn plain_user(&self, volume: &str) -> Option<String> {
+        self.users(volume).pop()
     }
 }
 
@@ -170,6 +131,10 @@ struct Inner {
     options: VolumeStoreOptions,
     root: Directory,
     known: Mutex<BTreeMap<String, Arc<Known>>>,
+    hidden: Mutex<HiddenCopies>,
+    needs: Mutex<StoredNeeds>,
+    changes: watch::Sender<()>,
+    sizes: usage::Sizes,
     plugins: Plugins,
     users: RwLock<Option<Arc<dyn VolumeUsers>>>,
     /// Volumes of containers that are being created, with the ids of these.
@@ -245,6 +210,17 @@ impl Inner {
         self.options.root.join(name).join(DATA)
     }
 
+    fn check_options(&self, name: &str, known: &Known) -> Result<(), Failure> {
+        if known.has_lost_options {
+            return Err(Failure::conflict(format!(
+                "volume {name} is empty and its options are lost: restore {} and restart the daemon, or remove the \
+                 volume and create it again",
+                self.data_path(name).with_file_name(RECORD).display()
+            )));
+        }
+        Ok(())
+    }
+
     fn show(&self, name: &str, record: &Record) -> Volume {
         // Docker reports the creation time in whole seconds.
         let seconds = record.created.0.div_euclid(1_000_000_000);
@@ -273,33 +249,9 @@ impl Inner {
         let data = directory.enter(OsStr::new(DATA))?;
         fs::set_mode(&data, 0o755)?;
         fs::set_owner(&data, self.options.owner.0, self.options.owner.1)?;
-        let json = serde_json::to_vec(record).map_err(io::Error::other)?;
-        fs::replace_file(&directory, OsStr::new(RECORD), &json, 0o600)?;
+        durable::write(&directory, RECORD, record)?;
 
         self.root.rename(temporary, &self.root, OsStr::new(name))
-    }
-
-    /// Renames the volume's directory, then removes it. If some data cannot be deleted, the volume stays with the rest.
-    fn remove_directory(&self, name: &str) -> io::Result<()> {
-        let hidden = name::hidden("gone", name);
-        let gone = OsStr::new(&hidden);
-
-        remove_leftover(&self.root, gone);
-        self.root.rename(OsStr::new(name), &self.root, gone)?;
-        // Somebody may have replaced the folder by a link, which is not followed.
-        let emptied = self
-            .root
-            .enter(gone)
-            .map_or(Ok(()), |volume| volume.remove_tree(OsStr::new(DATA)));
-        if let Err(error) = emptied {
-            self.root.rename(gone, &self.root, OsStr::new(name))?;
-            return Err(io::Error::new(
-                error.kind(),
-                error.to_string().replacen(&hidden, name, 1),
-            ));
-        }
-        remove_leftover(&self.root, gone);
-        Ok(())
     }
 }
 
@@ -332,6 +284,10 @@ impl VolumeStore {
         }
         let plugins = Plugins::open(&options.root, options.plugin_folders.clone()).map_err(open)?;
         let inner = Inner {
+            hidden: Mutex::new(hidden::read(&root, &options.root).map_err(open)?),
+            needs: Mutex::new(StoredNeeds::read(&options.root)),
+            changes: watch::Sender::new(()),
+            sizes: usage::Sizes::default(),
             plugins,
             options,
             root,
@@ -365,19 +321,20 @@ impl VolumeStore {
         let inner = &*self.inner;
         let name = request.name;
         // The lock prevents other threads from creating or removing a volume at the same time.
-        let mut known = inner.known();
+        let mut copies = inner.copies();
         if let Some(driver) = inner.plugins.owner(&name) {
             return Err(name_taken(&name, &driver));
         }
-        if let Some(existing) = known.get(&name) {
+        if let Some(existing) = copies.known.get(&name) {
             return Ok(inner.show(&name, &existing.record));
         }
+        copies.check_not_arriving(&name)?;
         let folder = inner.options.root.join(&name);
         if folder.join(DATA).exists()
             && let Some(found) = Known::find(&folder)
         {
             let volume = inner.show(&name, &found.record);
-            known.insert(name, Arc::new(found));
+            copies.insert(name, found);
             return Ok(volume);
         }
         let options = request.driver_opts;
@@ -386,64 +343,19 @@ impl VolumeStore {
             created: inner.options.clock.now(),
             labels: request.labels,
             options,
+            ..Record::default()
         };
         inner
             .create_directory(&name, &record)
             .map_err(|error| failed("create", &name, &error))?;
         let volume = inner.show(&name, &record);
-        known.insert(
-            name,
-            Arc::new(Known {
-                record,
-                source,
-                is_damaged: false,
-                has_lost_options: false,
-                mounted_for: Mutex::default(),
-            }),
-        );
-        Ok(volume)
-    }
-
-    /// Returns the local volumes with their disk usage and the number of containers that refer to them,
-    /// for `/system/df`. Slow, because the size of every file is read.
-    pub fn usage(&self) -> Vec<Volume> {
-        let all: Vec<_> = self
-            .inner
-            .known()
-            .iter()
-            .map(|(name, known)| (name.clone(), Arc::clone(known)))
-            .collect();
-        let show = |(name, known): (String, Arc<Known>)| {
-            let ref_count = i64::try_from(self.inner.users(&name).len()).unwrap_or(i64::MAX);
-            let usage = VolumeUsage {
-                ref_count,
-                // A share of another machine takes no space here, and may not answer.
-                size: match known.source {
-                    Some(_) => -1,
-                    // An administrator may have moved the data to another disk, and left a link.
-                    None => Directory::open(&self.inner.data_path(&name))
-                        .and_then(|data| bytes_below(&data, 0))
-                        .map_or(-1, saturate),
-                },
-            };
-            Volume {
-                usage_data: Some(usage),
-                ..self.inner.show(&name, &known.record)
-            }
+        let created = Known {
+            record,
+            source,
+            ..Known::default()
         };
-        all.into_iter().map(show).collect()
-    }
-
-    /// Disk usage of a volume in bytes; `None` if it cannot be read.
-    fn bytes(&self, name: &str) -> Option<u64> {
-        let data = self
-            .inner
-            .root
-            .enter(OsStr::new(name))
-            .ok()?
-            .enter(OsStr::new(DATA))
-            .ok()?;
-        bytes_below(&data, 0).ok()
+        copies.insert(name, created);
+        Ok(volume)
     }
 
     /// Protects a volume for a container that is being created, until [`Self::release`].
@@ -458,81 +370,16 @@ impl VolumeStore {
         self.inner.held().retain(|(_, holder)| holder != container);
     }
 
-    fn remove_local(&self, name: &str, force: bool) -> Result<(), Failure> {
-        let inner = &*self.inner;
-        let mut known = inner.known();
-        let Some(volume) = known.get(name).cloned() else {
-            return if force {
-                Ok(())
-            } else {
-                Err(no_such_volume(name))
-            };
-        };
-        inner.check_unused(name)?;
-        // Somebody may have deleted the folder to free space.
-        let folder = inner.root.stat(OsStr::new(name));
-        if !matches!(folder, Ok(None)) {
-            if volume.source.is_some() {
-                mount::detach_alone(&inner.data_path(name))
-                    .map_err(|error| failed("unmount", name, &error))?;
-            }
-            inner
-                .remove_directory(name)
-                .map_err(|error| failed("remove", name, &error))?;
-        }
-        known.remove(name);
-        Ok(())
-    }
-
-    /// Removes local volumes that no container refers to. Only anonymous volumes are removed, unless the
-    /// filter `all=true` is given. As in dockerd, volumes that mount a file system stay: their removal
-    /// frees no space, and the next container would get an empty local volume of the same name.
-    pub fn prune(&self, filters: &Filters) -> Result<VolumesPruneReport, Failure> {
-        filters.check(&["label", "label!", "all"])?;
-        let all = filters.boolean("all")?.unwrap_or(false);
-        let candidates: Vec<_> = self
-            .inner
-            .known()
-            .iter()
-            .map(|(name, known)| (name.clone(), Arc::clone(known)))
-            .collect();
-        let mut report = VolumesPruneReport {
-            volumes_deleted: Some(Vec::new()),
-            ..VolumesPruneReport::default()
-        };
-        for (name, known) in candidates {
-            let labels = known.record.labels.clone().unwrap_or_default();
-            let chosen = (all || labels.contains_key(ANONYMOUS))
-                && known.source.is_none()
-                && !(known.is_damaged && filters.contains("label!"))
-                && filters.prunes_labels(&labels);
-            if !chosen || !self.inner.users(&name).is_empty() {
-                continue;
-            }
-            let bytes = self.bytes(&name).unwrap_or(0);
-            match self.remove_local(&name, true) {
-                Ok(()) => {
-                    report.space_reclaimed += bytes;
-                    report.volumes_deleted.get_or_insert_default().push(name);
-                }
-                Err(failure) => tracing::warn!(volume = name, %failure, "cannot remove a volume"),
-            }
-        }
-        Ok(report)
-    }
-
     /// Mounts the volume for a container if the volume's options name a file system, and returns
-    /// the path of the data.
-    fn mount_local(&self, name: &str, container: &str) -> Result<PathBuf, Failure> {
-        let known = self.inner.get(name)?;
+    /// the path of the data. A container that already runs keeps even a closed volume.
+    fn mount_local(
+        &self,
+        name: &str,
+        container: &str,
+        is_running: bool,
+    ) -> Result<PathBuf, Failure> {
+        let known = self.inner.copies().admit(name, container, is_running)?;
         let path = self.inner.data_path(name);
-        if known.has_lost_options {
-            return Err(Failure::conflict(format!(
-                "volume {name} is empty and its options are lost: restore {} and restart the daemon, or remove the \
-                 volume and create it again",
-                path.with_file_name(RECORD).display()
-            )));
-        }
         let Some(source) = &known.source else {
             return Ok(path);
         };
@@ -566,12 +413,9 @@ impl VolumeStore {
         let Ok(known) = self.inner.get(name) else {
             return Ok(());
         };
-        if known.source.is_none() {
-            return Ok(());
-        }
         let mut mounted_for = known.mounted_for.lock();
         mounted_for.remove(container);
-        if mounted_for.is_empty() {
+        if mounted_for.is_empty() && known.source.is_some() {
             mount::detach_alone(&self.inner.data_path(name))
                 .map_err(|error| failed("unmount", name, &error))?;
         }
@@ -625,30 +469,4 @@ impl VolumeStore {
             }
         })
     }
-}
-
-fn saturate(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
-/// Returns the total size of all files in a directory. Ignores directories nested more than 250
-/// levels deep.
-fn bytes_below(directory: &Directory, depth: usize) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in directory.entries()? {
-        let Some(metadata) = directory.stat(&entry.name)? else {
-            continue;
-        };
-        match metadata.kind {
-            fs::FileKind::Directory if depth < 250 => {
-                // Another process may have removed the directory in the meantime.
-                bytes += directory
-                    .enter(&entry.name)
-                    .map_or(0, |inner| bytes_below(&inner, depth + 1).unwrap_or(0));
-            }
-            fs::FileKind::File => bytes += metadata.size / metadata.links.max(1),
-            _ => {}
-        }
-    }
-    Ok(bytes)
 }

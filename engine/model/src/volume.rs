@@ -97,5 +97,8 @@ model! {
         pub volumes_deleted: Option<Vec<String>>,
         /// Disk space in bytes that the removal freed.
         pub space_reclaimed: u64,
+        /// Names of the volumes that stay only because the cluster needs them. Docker lacks this field.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub volumes_spared: Vec<String>,
     }
 }

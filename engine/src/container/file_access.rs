@@ -37,7 +37,7 @@ use super::lifecycle::Phase;
 use super::record::{MountKind, MountRecord, Record};
 use super::{files, launch};
 use crate::engine::Inner;
-use crate::volume::Lease;
+use crate::volume::{AccessGuard, Lease};
 use shoal_image::snapshot::SnapshotDriver;
 use shoal_model::rootfs::RootfsMount;
 
@@ -53,6 +53,7 @@ pub(crate) struct Tree {
     mounts: MountTree,
     /// A plugin may detach its disk although the tree uses it. So these volumes are released after the mounts.
     _leases: Vec<Lease>,
+    _local_volumes: Vec<AccessGuard>,
 }
 
 /// Access to a container's files. A start or a removal of the container waits until this value is dropped.
@@ -176,6 +177,15 @@ fn visible_mounts(container: &Container) -> Vec<MountRecord> {
         .collect()
 }
 
+/// Keeps the container's volumes from moving away while a tree can write to them.
+fn access_volumes(inner: &Inner, container: &Container) -> Vec<AccessGuard> {
+    visible_mounts(container)
+        .iter()
+        .filter(|mount| mount.kind == MountKind::Volume)
+        .filter_map(|mount| inner.volumes.access_files(&mount.volume))
+        .collect()
+}
+
 /// Returns the path of the container's shared memory if `asked` lies in it. A copy to `/` must not reach it: archives
 /// of root file systems have their own `dev/shm`, and the memory may be the host's.
 pub(super) fn shared_memory(record: &Record, asked: &Path) -> Option<&'static str> {
@@ -198,6 +208,7 @@ fn running(
     memory: Option<&str>,
 ) -> Result<Option<Opened>, Failure> {
     let failed = failed(container);
+    let local_volumes = access_volumes(inner, container);
     let Some(namespace) = mounts_of(&container.id, pid) else {
         return Ok(None);
     };
@@ -246,6 +257,7 @@ fn running(
         .map(|mounts| Tree {
             mounts,
             _leases: Vec::new(),
+            _local_volumes: local_volumes,
         })
         .map(|tree| Some((Arc::new(tree), lost)))
         .map_err(&failed)
@@ -363,6 +375,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Tree,
     };
 
     let mut parts = Vec::new();
+    let local_volumes = access_volumes(inner, container);
     let mut volumes = Volumes::new(inner);
     let map = inner.id_map(&container.record().host_config);
     for record in visible_mounts(container) {
@@ -404,6 +417,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Tree,
     Ok(Tree {
         mounts: mounts.map_err(&failed)?,
         _leases: std::mem::take(&mut volumes.leases),
+        _local_volumes: local_volumes,
     })
 }
 

@@ -19,6 +19,9 @@ pub(super) fn fill(
     mount: &MountRecord,
     directory: &Path,
 ) -> Result<(), Failure> {
+    if inner.volumes.has_moved(&mount.volume) {
+        return Ok(());
+    }
     let fill = |directory: &Path| {
         let _turn = inner.fills.turn(&mount.volume);
         // Other nodes, and other volumes of this node, may lead to the same storage.

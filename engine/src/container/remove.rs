@@ -236,6 +236,10 @@ fn remove_from_disk(
         .mounts
         .retain(|mount| !anonymous.contains(&mount.volume));
     for volume in anonymous {
+        if inner.volumes.is_needed(&volume) {
+            tracing::info!(volume, "keeping an anonymous volume that a service needs");
+            continue;
+        }
         if let Err(failure) = volumes::remove(inner, &volume, true) {
             tracing::warn!(
                 volume,

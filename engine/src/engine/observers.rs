@@ -33,6 +33,13 @@ impl Users {
             .map(|registry| registry.all())
             .unwrap_or_default()
     }
+
+    fn of_volume(&self, volume: &str) -> impl Iterator<Item = Arc<Container>> {
+        self.all().into_iter().filter(move |container| {
+            let record = container.record();
+            record.mounts.iter().any(|mount| mount.volume == volume)
+        })
+    }
 }
 
 impl ImageUsers for Users {
@@ -58,18 +65,13 @@ impl ImageUsers for Users {
 
 impl VolumeUsers for Users {
     fn users(&self, volume: &str) -> Vec<String> {
-        let all = self.all();
-        let uses = |container: &&Arc<Container>| {
-            container
-                .record()
-                .mounts
-                .iter()
-                .any(|mount| mount.volume == volume)
-        };
-        all.iter()
-            .filter(uses)
-            .map(|container| container.id.clone())
-            .collect()
+        Vec::from_iter(self.of_volume(volume).map(|user| user.id.clone()))
+    }
+
+    fn plain_user(&self, volume: &str) -> Option<String> {
+        self.of_volume(volume)
+            .find(|user| user.record().internal.task.is_none())
+            .map(|user| user.record().name.trim_start_matches('/').to_owned())
     }
 }
 

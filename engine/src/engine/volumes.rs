@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::error::Failure;
 
 use super::Inner;
+use crate::volume::{CopyUsage, VolumeStore};
 use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumesPruneReport};
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Handle for operations on volumes.
 #[derive(Debug, Clone)]
@@ -63,6 +67,25 @@ impl Volumes {
         self.blocking(|inner| Ok(inner.volumes.usage())).await
     }
 
+    /// Returns the named local volumes and the hidden copies, with cached sizes.
+    pub async fn copy_usage(&self) -> Result<Vec<CopyUsage>, Failure> {
+        self.blocking(|inner| Ok(inner.volumes.copy_usage())).await
+    }
+
+    /// Returns the store, for the operations of a cluster. They block, and publish no events.
+    pub fn store(&self) -> VolumeStore {
+        self.inner.volumes.clone()
+    }
+
+    /// Deletes hidden copies when their time is over. Runs until it is dropped.
+    pub(super) async fn keep_expiring(self) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let store = self.store();
+            drop(tokio::task::spawn_blocking(move || store.expire_copies()).await);
+        }
+    }
+
     /// Removes a volume with its data. With `force`, a missing volume is not an error.
     ///
     /// # Errors
@@ -74,10 +97,13 @@ impl Volumes {
     }
 
     /// Removes volumes that no container refers to. Only anonymous volumes are removed, unless the
-    /// filter `all=true` is given.
+    /// filter `all=true` is given. With `copies=true`, only hidden copies are removed.
     pub async fn prune(&self, filters: &Filters) -> Result<VolumesPruneReport, Failure> {
         let filters = filters.clone();
         self.blocking(move |inner| {
+            if filters.boolean("copies")? == Some(true) {
+                return inner.volumes.prune_copies(&filters);
+            }
             let report = inner.volumes.prune(&filters)?;
             for name in report.volumes_deleted.iter().flatten() {
                 tell(inner, "destroy", name, "local");

@@ -130,7 +130,7 @@ impl VolumeStore {
     pub fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
         match self.inner.plugins.volume(name) {
             Some(volume) => volume.remove(force, &|| self.inner.check_unused(name)),
-            None => self.remove_local(name, force),
+            None => self.inner.copies().remove(name, force),
         }
     }
 
@@ -142,14 +142,14 @@ impl VolumeStore {
     pub fn mount(&self, name: &str, container: &str) -> Result<PathBuf, Failure> {
         match self.inner.plugins.volume(name) {
             Some(volume) => volume.mount(container, &name::random(&self.inner.options.entropy)),
-            None => self.mount_local(name, container),
+            None => self.mount_local(name, container, false),
         }
     }
 
     /// Records after a restart of the daemon that a running container uses the volume. No plugin is contacted.
     pub fn claim(&self, name: &str, container: &str) -> Result<(), Failure> {
         let Some(volume) = self.inner.plugins.volume(name) else {
-            return self.mount_local(name, container).map(drop);
+            return self.mount_local(name, container, true).map(drop);
         };
         volume.set_used(container, true);
         Ok(())

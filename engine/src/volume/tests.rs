@@ -3,6 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use shoal_kit::clock::ManualClock;
+use shoal_model::Filters;
 
 use super::server::{preferred, with_address};
 use super::*;
