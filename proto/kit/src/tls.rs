@@ -32,7 +32,7 @@ use crate::identity::{IdentityError, NodeIdentity};
 pub(crate) use channel::connect_by_digest;
 pub use channel::{
     CONNECTION_WINDOW, Connector, DialError, DialOptions, MAX_STREAMS, ManagerStream,
-    STREAM_WINDOW, connect, dial, lazy_channel, node_client_config,
+    STREAM_WINDOW, connect, dial, dial_node, lazy_channel, node_client_config,
 };
 pub use key::{CertificatesError, Identities, KeyError, certificates, identity, private_key};
 pub use listener::{Listener, ListenerOptions, PeerInfo, PeerStream};

@@ -142,6 +142,17 @@ pub enum Connection {
     Simulated(Box<dyn SimulatedStream>),
 }
 
+impl Connection {
+    /// Lets the other side read nothing for a long time. The caller then needs its own time limits.
+    pub fn allow_stalls(&self) {
+        if let Self::Tcp(stream) = self
+            && let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(None)
+        {
+            tracing::debug!(%error, "cannot set socket options");
+        }
+    }
+}
+
 impl AsyncRead for Connection {
     fn poll_read(
         self: Pin<&mut Self>,

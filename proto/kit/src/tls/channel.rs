@@ -197,6 +197,24 @@ pub fn node_client_config(
     Ok(config)
 }
 
+/// Opens a connection with the settings of [`node_client_config`].
+pub async fn dial_node(
+    identity: &NodeIdentity,
+    node: NodeId,
+    addr: &str,
+    timeout: Duration,
+) -> Result<TlsStream<Connection>, DialError> {
+    let config = Arc::new(node_client_config(identity, node)?);
+    handshake(
+        identity.transport(),
+        addr,
+        config,
+        Reason::default(),
+        timeout,
+    )
+    .await
+}
+
 pub(crate) async fn dial_by_digest(
     transport: &Transport,
     digest: [u8; 32],

@@ -59,6 +59,10 @@ impl PeerStream {
     pub fn info(&self) -> &PeerInfo {
         &self.info
     }
+
+    pub fn connection(&self) -> &Connection {
+        self.stream.get_ref().0
+    }
 }
 
 impl tonic::transport::server::Connected for PeerStream {
