@@ -21,6 +21,7 @@ use crate::executor::Executor;
 use crate::reporter::Reporter;
 use crate::retry::Retry;
 use crate::session::{self, Context, SessionError};
+use crate::volumes::state::VolumeState;
 use crate::worker::Worker;
 
 /// Creates a channel to the manager at the given address. The channel presents the certificate of
@@ -107,8 +108,8 @@ pub struct Agent<E: Executor> {
     executor: Arc<E>,
     info: watch::Sender<SessionInfo>,
     current_manager: watch::Sender<CurrentManager>,
-    reconnect: Arc<Mutex<CancellationToken>>,
-    leave: CancellationToken,
+    volumes: watch::Sender<VolumeState>,
+    handle: AgentHandle,
 }
 
 /// A handle to the agent for the rest of the node.
@@ -116,6 +117,7 @@ pub struct Agent<E: Executor> {
 pub struct AgentHandle {
     info: watch::Receiver<SessionInfo>,
     current_manager: watch::Receiver<CurrentManager>,
+    pub(crate) volumes: watch::Receiver<VolumeState>,
     reconnect: Arc<Mutex<CancellationToken>>,
     leave: CancellationToken,
 }
@@ -146,13 +148,13 @@ impl<E: Executor> Agent<E> {
     pub fn new(options: AgentOptions, executor: Arc<E>) -> (Self, AgentHandle) {
         let (info, receiver) = watch::channel(SessionInfo::default());
         let (current_manager, manager_receiver) = watch::channel(None);
-        let reconnect = Arc::new(Mutex::new(CancellationToken::new()));
-        let leave = CancellationToken::new();
+        let volumes = watch::Sender::default();
         let handle = AgentHandle {
             info: receiver,
             current_manager: manager_receiver,
-            reconnect: Arc::clone(&reconnect),
-            leave: leave.clone(),
+            volumes: volumes.subscribe(),
+            reconnect: Arc::default(),
+            leave: CancellationToken::new(),
         };
         (
             Self {
@@ -160,8 +162,8 @@ impl<E: Executor> Agent<E> {
                 executor,
                 info,
                 current_manager,
-                reconnect,
-                leave,
+                volumes,
+                handle: handle.clone(),
             },
             handle,
         )
@@ -170,14 +172,7 @@ impl<E: Executor> Agent<E> {
     /// Runs until shutdown. The containers keep running afterwards.
     pub async fn run(self, shutdown: CancellationToken) {
         let reporter = Arc::new(Reporter::default());
-        let mut worker = Worker::new(
-            Arc::clone(&self.executor),
-            Arc::clone(&reporter),
-            Arc::clone(&self.options.clock),
-            self.options.entropy.clone(),
-            self.info.subscribe(),
-            shutdown.clone(),
-        );
+        let mut worker = self.start_worker(&reporter, &shutdown);
         // Managers that failed since the last session, in the order of their attempts.
         let mut failed: Vec<String> = Vec::new();
         let mut retry = Retry::new(self.options.entropy.clone());
@@ -198,7 +193,7 @@ impl<E: Executor> Agent<E> {
                 current_manager: &self.current_manager,
                 until: &until,
                 shutdown: &shutdown,
-                leave: &self.leave,
+                leave: &self.handle.leave,
             };
             let ended = match (self.options.dialer)(&manager) {
                 Ok(channel) => {
@@ -249,11 +244,29 @@ impl<E: Executor> Agent<E> {
         worker.drain().await;
     }
 
+    fn start_worker(&self, reporter: &Arc<Reporter>, shutdown: &CancellationToken) -> Worker<E> {
+        let entropy = &self.options.entropy;
+        let worker = Worker::new(
+            Arc::clone(&self.executor),
+            Arc::clone(reporter),
+            Arc::clone(&self.options.clock),
+            entropy.clone(),
+            self.info.subscribe(),
+            self.volumes.clone(),
+            shutdown.clone(),
+        );
+        if let Some(disk) = self.executor.volumes() {
+            let handle = self.handle.clone();
+            worker.spawn(handle.run_volumes(disk, self.volumes.clone(), entropy.clone()));
+        }
+        worker
+    }
+
     /// Creates a cancellation token for the next session. Cancelling the token does not stop the
     /// agent.
     fn session_token(&self, shutdown: &CancellationToken) -> CancellationToken {
         let token = shutdown.child_token();
-        *self.reconnect.lock() = token.clone();
+        *self.handle.reconnect.lock() = token.clone();
         token
     }
 

@@ -8,8 +8,11 @@ use shoal_proto::assignment::{
 };
 use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use shoal_proto::id::{
+    AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
+};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
+use shoal_proto::volume::VolumeRecord;
 
 use crate::endpoints::{Endpoints, EndpointsByNetwork};
 use crate::executor::Dependencies;
@@ -46,6 +49,8 @@ pub struct Changed {
     pub networks: bool,
     /// Networks that are newly assigned to this node.
     pub new_networks: Vec<NetworkId>,
+    /// Whether a record of a volume changed.
+    pub volumes: bool,
     /// Whether the message contained the complete assignment set.
     pub complete: bool,
 }
@@ -154,6 +159,7 @@ impl Assignments {
 
         match key {
             AssignmentKey::Task(id) => changed.gone.push(id),
+            AssignmentKey::Volume(_) => changed.volumes = true,
             AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
             _ => changed.networks = true,
         }
@@ -172,6 +178,7 @@ impl Assignments {
 
         match key {
             AssignmentKey::Task(id) => changed.tasks.push(id),
+            AssignmentKey::Volume(_) => changed.volumes = true,
             AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
             AssignmentKey::Network(id) if !self.items.contains_key(&key) => {
                 changed.networks = true;
@@ -193,6 +200,14 @@ impl Assignments {
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.items.values().filter_map(|item| match item {
             AssignmentItem::Task(task) => Some(task),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+        let first = AssignmentKey::Volume(VolumeId::from_bits(0));
+        self.items.range(first..).map_while(|(_, item)| match item {
+            AssignmentItem::Volume(record) => Some(record),
             _ => None,
         })
     }
@@ -269,6 +284,7 @@ impl Assignments {
                 AssignmentItem::Secret(_)
                 | AssignmentItem::Config(_)
                 | AssignmentItem::Task(_)
+                | AssignmentItem::Volume(_)
                 | AssignmentItem::Endpoint(_) => {}
             }
         }

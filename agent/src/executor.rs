@@ -14,6 +14,7 @@ use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;
 
 use crate::assignments::NetworkView;
+use crate::volumes::VolumeDisk;
 
 /// An engine that runs tasks.
 ///
@@ -46,6 +47,11 @@ pub trait Executor: Send + Sync + 'static {
     /// that simulates many nodes cannot keep a copy for each.
     fn needs_network_contents(&self) -> bool {
         true
+    }
+
+    /// Returns the volumes of the node; `None` if the engine has none.
+    fn volumes(&self) -> Option<Arc<dyn VolumeDisk>> {
+        None
     }
 
     /// Creates the controller of a task. Must not block. This function cannot fail. If the task
@@ -204,6 +210,9 @@ pub trait Controller: Send + 'static {
 
     /// Returns the ports published in host mode, with the port numbers that the node selected.
     fn ports(&self) -> Vec<PortConfig>;
+
+    /// Returns the names of the local volumes that the container mounts, with their templates expanded.
+    fn volume_names(&self) -> Vec<String>;
 
     /// Returns whether the volumes that look local in the task's spec are all on shared storage.
     fn has_shared_volumes(&self) -> bool {

@@ -29,6 +29,8 @@ mod roots;
 mod session;
 mod streams;
 mod task;
+mod volume_calls;
+pub mod volumes;
 mod worker;
 
 pub use agent::{Agent, AgentHandle, AgentOptions, SessionInfo};

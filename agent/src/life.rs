@@ -75,6 +75,8 @@ pub struct Life {
     pub message: String,
     /// Error text for users; empty if nothing failed.
     pub error: String,
+    /// Replaces the error while the task waits for a volume.
+    pub wait_reason: Option<String>,
     pub container: Option<ContainerStatus>,
     pub desired: TaskState,
     /// Whether the cluster asks for a delay before the stop.
@@ -108,6 +110,7 @@ impl Life {
             state,
             message,
             error: String::new(),
+            wait_reason: None,
             container,
             desired,
             has_stop_delay: false,

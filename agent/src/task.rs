@@ -22,6 +22,8 @@ use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
 use crate::listening::Listening;
 use crate::reporter::Reporter;
+use crate::volumes::gate;
+use crate::volumes::state::VolumeState;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
@@ -33,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) networks: watch::Receiver<u64>,
     pub(crate) assignments: Arc<Mutex<Assignments>>,
     pub(crate) session: watch::Receiver<SessionInfo>,
+    pub(crate) volumes: watch::Sender<VolumeState>,
 }
 
 impl Shared {
@@ -96,8 +99,7 @@ pub(crate) async fn run<C: Controller>(
             report(&life, &controller, &listening, task.id, &shared);
         }
 
-        // A container can be prepared and started only after the networks of the task have been
-        // applied. If the desired state changes during this wait, the loop selects a new operation.
+        // If the desired state changes during this wait, the loop selects a new operation.
         if matches!(operation, Operation::Prepare | Operation::Start) {
             let is_possible = async {
                 drop(networks.wait_for(|applied| *applied >= need).await);
@@ -106,6 +108,7 @@ pub(crate) async fn run<C: Controller>(
                         .await_predecessors(&|other| shared.is_wanted(other))
                         .await;
                 }
+                await_volumes(&mut life, &mut controller, &listening, task.id, &shared).await;
             };
             tokio::select! {
                 biased;
@@ -118,6 +121,7 @@ pub(crate) async fn run<C: Controller>(
             }
         }
 
+        life.wait_reason = None;
         let work = carry_out(operation, &life, stop_at, &mut listening, &mut controller);
         let outcome = tokio::select! {
             biased;
@@ -149,6 +153,32 @@ pub(crate) async fn run<C: Controller>(
         if shared.shutdown.is_cancelled() {
             return;
         }
+    }
+}
+
+/// Waits for the current copies of the task's volumes, and reports each new reason.
+async fn await_volumes<C: Controller>(
+    life: &mut Life,
+    controller: &mut C,
+    listening: &Listening,
+    task: TaskId,
+    shared: &Shared,
+) {
+    let mut changes = shared.volumes.subscribe();
+    let names = controller.volume_names();
+    loop {
+        let verdict = gate::check(&changes.borrow_and_update(), &names);
+        match verdict {
+            // The worker may not have told this actor yet that its task has gone together with a record.
+            Ok(()) if shared.is_wanted(task) => return,
+            Err(reason @ Some(_)) if reason != life.wait_reason => {
+                life.wait_reason = reason;
+                report(life, controller, listening, task, shared);
+            }
+            _ => {}
+        }
+        // `shared` keeps the channel open.
+        let _ = changes.changed().await;
     }
 }
 
@@ -282,7 +312,7 @@ fn report<C: Controller>(
         state: life.state,
         timestamp: shared.clock.now(),
         message: life.message.clone(),
-        error: life.error.clone(),
+        error: life.wait_reason.as_ref().unwrap_or(&life.error).clone(),
         container: life.container.clone(),
         ports: controller.ports(),
         listens: listening.is_seen(),

@@ -25,6 +25,7 @@ use crate::executor::Executor;
 use crate::networks::{self, Since};
 use crate::reporter::Reporter;
 use crate::task::{self, Removal, Shared, Wanted};
+use crate::volumes::state::{Orders, VolumeState};
 
 /// Maximum time that a stopping agent waits for the actors of its tasks to end. The recovery of a cluster
 /// waits for the agent, and has to be done in ten seconds.
@@ -52,6 +53,7 @@ impl<E: Executor> Worker<E> {
         clock: Arc<dyn Clock>,
         entropy: Entropy,
         session: watch::Receiver<SessionInfo>,
+        volumes: watch::Sender<VolumeState>,
         shutdown: CancellationToken,
     ) -> Self {
         let assignments = Arc::new(Mutex::new(Assignments::default()));
@@ -81,6 +83,7 @@ impl<E: Executor> Worker<E> {
             networks: networks_applied,
             assignments: Arc::clone(&assignments),
             session,
+            volumes,
         };
         Self {
             executor,
@@ -95,6 +98,13 @@ impl<E: Executor> Worker<E> {
         }
     }
 
+    /// Runs a loop until the agent stops.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.shared.shutdown.clone();
+        self.tracker
+            .spawn(shutdown.run_until_cancelled_owned(Box::pin(work)));
+    }
+
     /// Returns the newest version of the store that this node has seen.
     pub(crate) fn seen_version(&self) -> u64 {
         self.assignments.lock().version()
@@ -105,10 +115,22 @@ impl<E: Executor> Worker<E> {
         std::mem::replace(&mut self.assignments.lock().keeps_missing, keeps)
     }
 
-    /// Applies an assignment message: first the networks, then the tasks that may need them. Does
+    /// Applies an assignment message: first volumes and networks, then the tasks that may need them. Does
     /// not wait for the engine.
     pub(crate) fn apply(&mut self, message: AssignmentSet) -> Result<(), Unusable> {
         let changed = self.assignments.lock().apply(message)?;
+        if changed.volumes || changed.complete {
+            let assignments = self.assignments.lock();
+            let orders = Orders::new(assignments.version(), assignments.volumes().cloned());
+            self.shared
+                .volumes
+                .send_modify(|state| state.orders = Some(orders));
+        }
+        self.follow(&changed);
+        Ok(())
+    }
+
+    fn follow(&mut self, changed: &Changed) {
         if changed.networks {
             let generation = *self.networks.borrow() + 1;
             let assignments = self.assignments.lock();
@@ -132,13 +154,11 @@ impl<E: Executor> Worker<E> {
         }
 
         if changed.complete {
-            self.repeat_statuses(&changed);
+            self.repeat_statuses(changed);
             if !self.assignments.lock().keeps_missing {
                 self.sweep();
             }
         }
-
-        Ok(())
     }
 
     /// Passes the desired state to the task's actor, and starts the actor if there is none.
@@ -201,10 +221,14 @@ impl<E: Executor> Worker<E> {
             complete: true,
             ..AssignmentSet::default()
         };
-        if let Err(error) = self.apply(nothing) {
-            tracing::error!(%error, "cannot stop the tasks of the cluster that this node was \
-             removed from");
+        let changed = self.assignments.lock().apply(nothing);
+        match changed {
+            Ok(changed) => self.follow(&changed),
+            Err(error) => tracing::error!(%error, "cannot stop the tasks of the former cluster"),
         }
+
+        // Empty orders would let prunes delete data for which the cluster still waits.
+        self.shared.volumes.send_modify(|state| state.orders = None);
     }
 
     /// Tells the actors of unchanged tasks which state the cluster knows. An actor whose task has a

@@ -129,6 +129,9 @@ impl Controller for PretendedController {
     async fn remove(&mut self) -> Result<(), Failure> {
         self.engine.remove(self.task)
     }
+    fn volume_names(&self) -> Vec<String> {
+        vec!["data".to_owned()]
+    }
     fn ports(&self) -> Vec<PortConfig> {
         Vec::new()
     }
@@ -183,6 +186,7 @@ impl Bench {
             Arc::new(ManualClock::default()),
             Entropy::from_seed(1),
             session.subscribe(),
+            watch::Sender::default(),
             CancellationToken::new(),
         );
         Self {
@@ -479,4 +483,40 @@ async fn a_stopped_agent_creates_no_container_later() {
     bench.worker.drain().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(bench.engine.holds(ONE), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_waits_for_its_volume_and_says_why() {
+    use shoal_proto::volume::CopyState;
+
+    use crate::volumes::keeper;
+    use crate::volumes::tests::{Disk, copy, hold, record, settle};
+
+    for is_put_back in [true, false] {
+        let mut bench = Bench::new();
+        let disk = Disk::with(vec![]);
+        let state = bench.worker.shared.volumes.clone();
+        bench.worker.spawn(keeper::run(disk.clone(), state));
+        let volume = AssignmentItem::Volume(record(1, hold(1)));
+        let task = task(TaskState::Assigned, TaskState::Running);
+        bench.send(true, vec![task, volume], vec![]);
+        let latest = async |bench: &Bench| {
+            settle().await;
+            bench.reporter.next_batch(1).unwrap().1.remove(0).1
+        };
+        assert!(latest(&bench).await.error.contains("data: it is missing"));
+        assert_eq!(bench.engine.holds(ONE), None);
+
+        if is_put_back {
+            disk.add(copy(1, CopyState::Open));
+            let status = latest(&bench).await;
+            assert_eq!((status.state, &*status.error), (TaskState::Running, ""));
+        } else {
+            *bench.engine.removal_failures.lock() = u32::MAX;
+            bench.worker.forget_all();
+            settle().await;
+            assert_eq!(bench.engine.holds(ONE), None);
+            assert!(disk.needed.lock().contains("data"));
+        }
+    }
 }

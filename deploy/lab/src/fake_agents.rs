@@ -238,6 +238,10 @@ impl Controller for FakeController {
         Ok(())
     }
 
+    fn volume_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn ports(&self) -> Vec<PortConfig> {
         Vec::new()
     }

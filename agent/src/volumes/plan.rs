@@ -1,0 +1,141 @@
+//! Derives the next actions from the records and the copies of a node.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::id::VolumeId;
+use shoal_proto::volume::{CopyReport, CopyState, Duty, Mark, Origin, VolumeRecord};
+
+use super::disk::Pass;
+use super::state::{Copies, Orders, epoch_of};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Open(Mark),
+    Close,
+    Retire,
+    DropTombstone,
+}
+
+pub(super) type Step<'a> = (&'a CopyReport, Action);
+
+/// Returns the next action of each copy. Further actions may follow from the results.
+pub(super) fn plan<'a>(orders: &Orders, copies: &'a Copies) -> Vec<Step<'a>> {
+    let spent = copies
+        .all()
+        .filter(|copy| copy.state == CopyState::Removed && !keeps_tombstone(copy, orders, copies));
+    let steps = orders
+        .records
+        .all()
+        .filter_map(|record| step(record, copies));
+    spent
+        .map(|copy| (copy, Action::DropTombstone))
+        .chain(steps)
+        .collect()
+}
+
+/// Returns whether the leader still has to learn of the removal. A tombstone must not outlast the return of its volume.
+fn keeps_tombstone(tombstone: &CopyReport, orders: &Orders, copies: &Copies) -> bool {
+    let visible = copies.visible(&tombstone.name);
+    orders.records.named(&tombstone.name).iter().any(|record| {
+        epoch_of(tombstone, record.mark).is_some()
+            && !matches!(record.duty, Duty::Receive(_))
+            && visible.is_none_or(|copy| epoch_of(copy, record.mark).is_none())
+    })
+}
+
+fn step<'a>(record: &VolumeRecord, copies: &'a Copies) -> Option<Step<'a>> {
+    let open = Action::Open(record.mark);
+    if let Duty::Hold { origin, .. } = record.duty {
+        return Some((copy_to_open(record, origin, copies)?, open));
+    }
+
+    let copy = copies.visible(&record.name)?;
+    let epoch = epoch_of(copy, record.mark)?;
+    let is_open = copy.state == CopyState::Open;
+    let action = match record.duty {
+        Duty::Send(_) if epoch != record.mark.epoch => return None,
+        Duty::Send(transfer) if !transfer.is_last_pass => (!is_open).then_some(open)?,
+        _ if is_open => Action::Close,
+        Duty::Retire | Duty::Receive(_) if epoch < record.mark.epoch => Action::Retire,
+        _ => return None,
+    };
+    Some((copy, action))
+}
+
+fn copy_to_open<'a>(
+    record: &VolumeRecord,
+    origin: Origin,
+    copies: &'a Copies,
+) -> Option<&'a CopyReport> {
+    let visible = copies.visible(&record.name);
+    if let Some(current) = visible.filter(|copy| copy.mark == Some(record.mark)) {
+        return (current.state == CopyState::Closed).then_some(current);
+    }
+    // A hidden copy with the record's own mark was left by a move that the store has forgotten.
+    if copies.has_trace_of(record) {
+        return None;
+    }
+
+    let Origin::Copy { epoch } = origin else {
+        return visible.filter(|copy| copy.mark.is_none());
+    };
+    let is_origin = |copy: &&CopyReport| epoch_of(copy, record.mark) == Some(epoch);
+    if visible.is_some() {
+        return visible.filter(is_origin);
+    }
+
+    let hidden = || copies.named(&record.name).iter().filter(is_origin);
+    let verified = hidden().find(|copy| matches!(copy.state, CopyState::Verified { .. }));
+    verified.or_else(|| hidden().find(|copy| copy.state == CopyState::Retired))
+}
+
+/// The arguments of `VolumeDisk::set_needed`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Needed {
+    pub(super) names: BTreeSet<String>,
+    pub(super) ids: BTreeSet<VolumeId>,
+}
+
+pub(super) fn needed(orders: &Orders) -> Needed {
+    let kept = || orders.records.all().filter(|one| one.duty != Duty::Retire);
+    let spared = kept().filter(|record| match record.duty {
+        Duty::Hold { origin, is_needed } => {
+            is_needed || matches!(origin, Origin::Copy { epoch } if epoch != record.mark.epoch)
+        }
+        _ => true,
+    });
+    Needed {
+        names: spared.map(|record| record.name.clone()).collect(),
+        ids: kept().map(|record| record.mark.id).collect(),
+    }
+}
+
+/// Returns the pass that a record orders this node to load.
+pub(super) fn ordered_pass(record: &VolumeRecord) -> Option<Pass> {
+    let Duty::Receive(transfer) = record.duty else {
+        return None;
+    };
+    Some(Pass {
+        name: record.name.clone(),
+        mark: record.mark,
+        transfer,
+        images: record.images.clone(),
+    })
+}
+
+/// Returns why this node cannot play its part in a move.
+pub(super) fn obstacle(record: &VolumeRecord, copies: &Copies) -> Option<String> {
+    let name = &record.name;
+    let visible = copies.visible(name);
+    match record.duty {
+        Duty::Send(_) if visible.is_none_or(|copy| copy.mark != Some(record.mark)) => {
+            Some(format!(
+                "the source lacks the current copy of volume {name}: see `shoal volume ls --cluster`"
+            ))
+        }
+        Duty::Receive(_) if visible.is_some() => Some(format!(
+            "the target already has a volume {name}: remove it there, or choose another node"
+        )),
+        _ => None,
+    }
+}
