@@ -31,6 +31,7 @@ pub(crate) mod session;
 pub(crate) mod standing;
 pub(crate) mod streams;
 pub(crate) mod sweep;
+mod volumes;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

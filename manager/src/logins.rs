@@ -38,7 +38,12 @@ impl Inner {
                     task.desired_state <= TaskState::Running && !task.status.state.is_terminal();
                 is_wanted && container.image == image && !container.registry_auth.is_empty()
             });
-            has_task && store.node(node).is_some()
+            let moves = store.volumes_moving().filter_map(|one| one.moving.as_ref());
+            let mut awaited = moves
+                .filter(|one| one.to == node)
+                .flat_map(|one| &one.images);
+            let expects_task = awaited.any(|one| one.name == image && !one.auth.is_empty());
+            (has_task || expects_task) && store.node(node).is_some()
         };
         if !is_needed {
             return Err(Status::permission_denied(

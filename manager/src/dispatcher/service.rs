@@ -17,7 +17,7 @@ use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
-    StreamChunk, WatchImagesRequest,
+    ReportVolumesResponse, StreamChunk, WatchImagesRequest,
 };
 use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
@@ -28,8 +28,8 @@ use crate::ca::service::removed;
 use crate::copies::AssignmentStream;
 use crate::dispatcher::framing::{Inbound, Messages};
 use crate::dispatcher::session::{self, Session};
-use crate::dispatcher::{OUTBOUND, SessionHandle, standing};
-use crate::inner::Inner;
+use crate::dispatcher::{OUTBOUND, SessionHandle, standing, volumes};
+use crate::inner::{Inner, unavailable};
 
 /// Time limit for the first message of an agent.
 const HELLO: Duration = Duration::from_secs(5);
@@ -271,6 +271,19 @@ impl DispatcherRpc for DispatcherService {
         let (_, node, _) = self.0.caller(&request)?;
         self.0.report_images(node, &request.get_ref().body).await?;
         Ok(Response::new(ReportImagesResponse {}))
+    }
+
+    async fn report_volumes(
+        &self,
+        request: Request<ControlMessage>,
+    ) -> Result<Response<ReportVolumesResponse>, Status> {
+        // The certificate names the node, so no node can report for another one.
+        let (_, node, _) = self.0.caller(&request)?;
+        let report = codec::decode(&request.get_ref().body)
+            .map_err(|error| Status::invalid_argument(chain(&error)))?;
+        let stored = volumes::report(&self.0, node, report).await;
+        stored.map_err(|failure| unavailable(&failure))?;
+        Ok(Response::new(ReportVolumesResponse {}))
     }
 
     async fn match_software(
