@@ -4,6 +4,7 @@
 //! without faults has reached the state that its users want.
 
 mod containers;
+mod copies;
 mod drains;
 mod failed_specs;
 mod jobs;
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 use shoal_manager_core::store::Store;
 
 pub(crate) use containers::Overlaps;
+pub(crate) use copies::check_open_copies;
 pub(crate) use locks::check_lock;
 pub(crate) use memory::{check_daemons, check_peak};
 pub(crate) use roots::{check_mutual_trust, check_root};

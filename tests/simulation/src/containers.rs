@@ -3,6 +3,8 @@
 //! The name of an image decides how its containers behave, see [`Fate`]. Containers outlive the daemon of
 //! their host, and exit when the host loses its power.
 
+pub(crate) mod volume_disk;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
     Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
 };
+use shoal_agent::volumes::VolumeDisk;
 use shoal_proto::error::Failure;
 use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::TaskId;
@@ -24,6 +27,8 @@ use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
 use tokio::sync::watch;
 
 use crate::clock;
+use crate::volumes::{self, Ledger, Volumes};
+use volume_disk::SimulatedVolumes;
 
 /// Exit code of a container whose host has lost its power.
 const KILLED: i32 = 137;
@@ -120,9 +125,27 @@ struct Shared {
     ended: watch::Sender<()>,
     /// The state of the networks that the agent applied last.
     networks: Mutex<Arc<NetworkView>>,
+    volumes: Volumes,
 }
 
 impl Containers {
+    pub(crate) fn new(ledger: Arc<Ledger>) -> Self {
+        let mut shared = Shared::default();
+        shared.volumes.ledger = ledger;
+        Self(Arc::new(shared))
+    }
+
+    pub(crate) fn volumes(&self) -> &Volumes {
+        &self.0.volumes
+    }
+
+    /// Lets each running container write to its volumes. Containers also write when they start and stop.
+    pub(crate) fn write(&self) {
+        for task in self.running() {
+            self.volumes().write(&task);
+        }
+    }
+
     fn all(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
         self.0.containers.lock()
     }
@@ -175,7 +198,9 @@ impl Containers {
 #[derive(Debug, Clone)]
 pub(crate) struct Engine {
     hostname: String,
-    containers: Containers,
+    pub(crate) containers: Containers,
+    /// `None` outside of an agent, and in older releases.
+    pub(crate) volumes: Option<Arc<SimulatedVolumes>>,
     random: Arc<Mutex<StdRng>>,
     /// Address for overlay traffic; `None` before the node has chosen one.
     address: Arc<Mutex<Option<IpAddr>>>,
@@ -186,6 +211,7 @@ impl Engine {
         Self {
             hostname: hostname.to_owned(),
             containers,
+            volumes: None,
             random: Arc::new(Mutex::new(random)),
             address: Arc::default(),
         }
@@ -254,6 +280,7 @@ impl Controller for Simulated {
             return Err(Failure::invalid("the container's command is invalid"));
         }
 
+        self.engine.containers.volumes().mount(&self.task)?;
         let mut containers = self.engine.containers.all();
         let container = containers.entry(self.task.id).or_insert_with(|| Container {
             task: Arc::clone(&self.task),
@@ -272,6 +299,8 @@ impl Controller for Simulated {
             .get_mut(&self.task.id)
             .ok_or_else(|| Failure::not_found("No such container"))?;
         if !container.started {
+            self.engine.containers.volumes().mount(&self.task)?;
+            self.engine.containers.volumes().write(&self.task);
             container.started = true;
             container.exit = match self.fate {
                 Fate::Fails => Some((clock::elapsed() + life, 1)),
@@ -323,6 +352,9 @@ impl Controller for Simulated {
         let Some(container) = containers.get_mut(&self.task.id) else {
             return Ok(ContainerStatus::default());
         };
+        if container.is_running() {
+            self.engine.containers.volumes().write(&self.task);
+        }
         container.end(STOPPED);
         let code = container.exit_code();
         Ok(container.status(code))
@@ -331,6 +363,10 @@ impl Controller for Simulated {
     async fn remove(&mut self) -> Result<(), Failure> {
         self.engine.containers.all().remove(&self.task.id);
         Ok(())
+    }
+
+    fn volume_names(&self) -> Vec<String> {
+        volumes::names(&self.task).cloned().collect()
     }
 
     fn ports(&self) -> Vec<PortConfig> {
@@ -387,6 +423,10 @@ impl Executor for Engine {
 
         *self.containers.0.networks.lock() = view;
         Ok(())
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn VolumeDisk>> {
+        Some(self.volumes.clone()?)
     }
 
     fn controller(&self, task: Arc<Task>, _dependencies: Dependencies) -> Simulated {

@@ -223,6 +223,10 @@ impl Disk {
         self.state().is_full = is_full;
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.state().is_full
+    }
+
     pub(crate) fn set_next_sync_fails(&self, fails: bool) {
         self.state().next_sync_fails = fails;
     }

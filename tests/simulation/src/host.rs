@@ -22,9 +22,11 @@ use shoal_proto::level::LEVEL;
 use tokio::runtime::Runtime;
 
 use crate::clock::HostClock;
+use crate::containers::volume_disk::Sources;
 use crate::containers::{Containers, Engine};
 use crate::disk::Disk;
 use crate::network::Interface;
+use crate::volumes::Ledger;
 use crate::world;
 pub(crate) use keys::UnlockKeys;
 use machine::SimulatedMachine;
@@ -42,6 +44,7 @@ struct Shared {
     disk: Disk,
     clock: HostClock,
     containers: Containers,
+    sources: Sources,
     unlock_keys: UnlockKeys,
     state: Mutex<State>,
 }
@@ -68,12 +71,19 @@ struct Daemon {
 }
 
 impl Host {
-    pub(crate) fn new(interface: Interface, unlock_keys: UnlockKeys, mut random: StdRng) -> Self {
+    pub(crate) fn new(
+        interface: Interface,
+        unlock_keys: UnlockKeys,
+        ledger: Arc<Ledger>,
+        sources: Sources,
+        mut random: StdRng,
+    ) -> Self {
         Self(Arc::new(Shared {
             interface,
             disk: Disk::new(StdRng::from_rng(&mut random)),
             clock: HostClock::default(),
-            containers: Containers::default(),
+            containers: Containers::new(ledger),
+            sources,
             unlock_keys,
             state: Mutex::new(State {
                 random,
@@ -218,6 +228,7 @@ impl Host {
             interface: self.interface().clone(),
             disk: self.disk().clone(),
             engine: Engine::new(&self.name(), self.containers().clone(), random),
+            sources: Arc::clone(&self.0.sources),
             level: state.level,
             agent: Mutex::default(),
             identity: Mutex::default(),

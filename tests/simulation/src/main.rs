@@ -19,6 +19,7 @@ mod network;
 mod plan;
 mod single;
 mod system;
+mod volumes;
 mod workload;
 mod world;
 

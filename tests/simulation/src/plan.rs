@@ -1,9 +1,11 @@
 //! The plan of a run: the seed decides the cluster, its lasting conditions, and what goes wrong when.
 
 mod autolock;
+mod cures;
 mod disaster;
 mod gap;
 mod inject;
+mod moves;
 mod observe;
 mod operator;
 mod rotation;

@@ -1,5 +1,6 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
+mod databases;
 mod encryption;
 mod jobs;
 mod rollouts;
@@ -19,9 +20,9 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{Config, Node, Service, UpdateState};
 use shoal_proto::spec::{
-    Availability, ConfigSpec, ContainerSpec, FailureAction, Mount, MountKind,
-    NetworkAttachmentSpec, NetworkSpec, PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec,
-    UpdateConfig, UpdateOrder, VolumeAffinity,
+    Availability, ConfigSpec, ContainerSpec, FailureAction, NetworkAttachmentSpec, NetworkSpec,
+    PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    VolumeAffinity,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -105,6 +106,9 @@ impl Workload {
         let request = ControlRequest::CreateNetwork(Box::new(network));
         manager.control(request).await?;
 
+        for request in databases::create(&manager.local()) {
+            manager.control(request).await?;
+        }
         let mut random = self.world.random("first services");
         for _ in 0..2 {
             self.create_service(manager, &mut random).await;
@@ -141,7 +145,7 @@ impl Workload {
     }
 
     async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
-        match random.random_range(0..25) {
+        match random.random_range(0..27) {
             0..7 => {
                 let _ = self.read(manager).await;
             }
@@ -166,6 +170,11 @@ impl Workload {
             }
             24 => {
                 let _ = manager.control(stacks::request(random)).await;
+            }
+            25.. => {
+                if let Some(request) = databases::request(&manager.local(), random) {
+                    let _ = manager.control(request).await;
+                }
             }
             _ => self.change_node(manager, random).await,
         }
@@ -296,8 +305,9 @@ impl Workload {
         let request = match random.random_range(0..5) {
             0 => ControlRequest::RollbackService { id, version },
             1 | 2 => update(service, |spec| {
+                let most = if databases::is_database(spec) { 1 } else { 6 };
                 if let ServiceMode::Replicated { replicas } = &mut spec.mode {
-                    *replicas = random.random_range(0..7);
+                    *replicas = random.random_range(0..=most);
                 }
             }),
             _ => {
@@ -351,7 +361,10 @@ impl Workload {
             });
             // The node with the required data may be lost for good, and nobody promotes canaries any more.
             let mut wanted = ServiceSpec {
-                volume_affinity: None,
+                volume_affinity: service
+                    .spec
+                    .volume_affinity
+                    .filter(|_| databases::is_database(&service.spec)),
                 canaries: None,
                 rebalances: false,
                 ..service.spec.clone()
@@ -449,13 +462,7 @@ fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
     };
     rollouts::add_settings(store, &mut spec, random);
     if number >= 3 {
-        let mount = Mount {
-            kind: MountKind::Volume,
-            source: "data".to_owned(),
-            target: "/data".to_owned(),
-            ..Mount::default()
-        };
-        Arc::make_mut(&mut spec.task).container.mounts = vec![mount];
+        Arc::make_mut(&mut spec.task).container.mounts = vec![databases::mount("data")];
         spec.volume_affinity = (number == 5).then_some(VolumeAffinity::Required);
     }
     if random.random_bool(0.5) {

@@ -16,8 +16,10 @@ use rand::rngs::StdRng;
 use tokio::runtime::Runtime;
 
 use crate::clock;
+use crate::containers::volume_disk::Sources;
 use crate::host::{Host, UnlockKeys};
 use crate::network::Network;
+use crate::volumes::Ledger;
 
 /// Length of a step while hosts talk, and while no message is due. The first message after a silence waits
 /// for the end of its long step.
@@ -37,6 +39,8 @@ struct Shared {
     network: Network,
     hosts: Mutex<Vec<Host>>,
     unlock_keys: UnlockKeys,
+    ledger: Arc<Ledger>,
+    sources: Sources,
     /// Number of the host whose daemon runs at the moment; `None` while the plan runs.
     running: Mutex<Option<usize>>,
     violation: OnceLock<String>,
@@ -75,6 +79,8 @@ impl World {
             network: Network::new(random(seed, "network")),
             hosts: Mutex::default(),
             unlock_keys: UnlockKeys::default(),
+            ledger: Arc::default(),
+            sources: Sources::default(),
             running: Mutex::default(),
             violation: OnceLock::new(),
         }))
@@ -83,6 +89,14 @@ impl World {
     /// Returns random numbers that depend only on the seed and the purpose.
     pub(crate) fn random(&self, purpose: &str) -> StdRng {
         random(self.0.seed, purpose)
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.0.seed
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.0.ledger
     }
 
     pub(crate) fn network(&self) -> &Network {
@@ -97,7 +111,13 @@ impl World {
     pub(crate) fn add_host(&self) -> Host {
         let interface = self.network().add_host();
         let random = self.random(&format!("host {}", interface.host));
-        let host = Host::new(interface, self.0.unlock_keys.clone(), random);
+        let host = Host::new(
+            interface,
+            self.0.unlock_keys.clone(),
+            Arc::clone(&self.0.ledger),
+            Arc::clone(&self.0.sources),
+            random,
+        );
         self.0.hosts.lock().push(host.clone());
         host
     }
@@ -149,6 +169,9 @@ impl World {
             *self.0.running.lock() = None;
             clock::advance(step);
             pass(&director, step);
+            if let Some(violation) = self.ledger().violation.get() {
+                self.fail(violation);
+            }
             if clock::elapsed() > LIMIT {
                 self.fail("the plan does not end");
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use shoal_manager_core::change::Object;
 use shoal_manager_core::store::{Event, Store};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Service, Task};
 use shoal_proto::spec::{Availability, ServiceMode, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -77,6 +78,13 @@ fn fault(store: &Store, node: &Node, task: &Task) -> Option<&'static str> {
     let service = store
         .service(task.service_id)
         .filter(|service| !service.pending_delete)?;
+    // A volume moves only while its tasks are stopped.
+    if store.allows(Feature::Volumes)
+        && !service.spec.mode.is_global()
+        && task.spec.container.has_local_volumes()
+    {
+        return None;
+    }
     match service.spec.mode {
         ServiceMode::Replicated { .. }
             if service.spec.update.as_ref()?.order == UpdateOrder::StartFirst =>

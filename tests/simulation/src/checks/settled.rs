@@ -14,7 +14,7 @@ use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use super::jobs;
+use super::{copies, jobs};
 use crate::containers::Containers;
 
 /// A host that belongs to the cluster.
@@ -51,7 +51,7 @@ pub(crate) fn settled(store: &Store, nodes: &[Expected]) -> Result<(), String> {
         check_backends(expected, nodes)?;
     }
 
-    Ok(())
+    copies::check_settled(store, nodes)
 }
 
 fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result<(), String> {

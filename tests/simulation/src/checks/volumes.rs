@@ -7,7 +7,7 @@ use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState, Task};
+use shoal_proto::object::{Node, NodeState, Standing, Task, Volume};
 use shoal_proto::spec::{Availability, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
@@ -27,6 +27,31 @@ pub(super) struct Volumes {
 }
 
 impl Volumes {
+    /// Notes that a volume has moved, or that the operator has decided about it.
+    fn follow(&mut self, store: &Store, before: &Volume, after: Option<&Object>) {
+        let after = match after {
+            Some(Object::Volume(after)) => Some(after),
+            _ => None,
+        };
+        let is_decided = after.is_none_or(|after| {
+            after.standing != before.standing
+                && matches!(after.standing, Standing::Chosen | Standing::Forgotten)
+        });
+        self.data.retain(|(service, _), home| {
+            let mut mounts = store
+                .service(*service)
+                .into_iter()
+                .flat_map(|one| &one.spec.task.container.mounts);
+            if mounts.all(|mount| mount.source != before.name) {
+                return true;
+            }
+            if let Some(after) = after.filter(|_| *home == before.node) {
+                *home = after.node;
+            }
+            !is_decided
+        });
+    }
+
     pub(super) fn check(&mut self, store: &Store) -> Result<(), Violation> {
         if !store.allows(Feature::VolumeAffinity) || self.seen >= Some(store.version()) {
             return Ok(());
@@ -41,6 +66,10 @@ impl Volumes {
             let (before, task) = match (&event.before, &event.after) {
                 (Some(Object::Task(before)), Some(Object::Task(task))) => (Some(before), task),
                 (None, Some(Object::Task(task))) => (None, task),
+                (Some(Object::Volume(before)), after) => {
+                    self.follow(store, before, after.as_ref());
+                    continue;
+                }
                 _ => continue,
             };
             let has_volume = task.slot().node().is_none() && !task.spec.container.mounts.is_empty();

@@ -12,8 +12,10 @@ use shoal_manager::ManagerOptions;
 use shoal_node::address::Interfaces;
 use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
 
 use crate::containers::Engine;
+use crate::containers::volume_disk::{SimulatedVolumes, Sources};
 use crate::disk::Disk;
 use crate::network::Interface;
 
@@ -22,6 +24,7 @@ pub(super) struct SimulatedMachine {
     pub(super) interface: Interface,
     pub(super) disk: Disk,
     pub(super) engine: Engine,
+    pub(super) sources: Sources,
     /// Level of the daemon's release.
     pub(super) level: u32,
     /// The agent that was started last.
@@ -57,10 +60,25 @@ impl Machine for SimulatedMachine {
     }
 
     fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {
-        let engine = Arc::new(self.engine.clone());
+        let containers = self.engine.containers.clone();
+        let volumes = SimulatedVolumes {
+            node: start.identity.node_id(),
+            containers: containers.clone(),
+            disk: self.disk.clone(),
+            interface: self.interface.clone(),
+            sources: Arc::clone(&self.sources),
+        };
+        let mut engine = self.engine.clone();
+        engine.volumes = Feature::Volumes
+            .is_in(self.level)
+            .then(|| Arc::new(volumes));
+        let engine = Arc::new(engine);
         engine.set_address(start.data_path_addr);
         let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));
         start.tracker.spawn(agent.run(start.stop));
+        self.sources
+            .lock()
+            .insert(self.interface.host, (handle.clone(), containers));
         *self.agent.lock() = Some(handle.clone());
         *self.identity.lock() = Some(start.identity);
         (handle, engine)

@@ -1,7 +1,7 @@
 //! The network as the programs of one host use it.
 
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -26,6 +26,15 @@ pub(crate) struct Interface {
 impl Interface {
     pub(crate) fn address(&self) -> Ipv4Addr {
         self.network.0.lock().addresses[self.host]
+    }
+
+    /// Returns the host with this address, if packets get there and back.
+    pub(crate) fn reach(&self, addr: IpAddr) -> Option<usize> {
+        let state = self.network.0.lock();
+        let host = state.addresses.iter().position(|held| *held == addr)?;
+        let is_cut =
+            state.cuts.contains(&(self.host, host)) || state.cuts.contains(&(host, self.host));
+        (!is_cut && !state.silent.contains(&host)).then_some(host)
     }
 
     /// Gives the host an address that no host has had before.

@@ -41,6 +41,7 @@ impl Run {
             self.strike(disaster, host, &mut random).await
         };
         self.with_clients("late client", striking).await?;
+        self.suffered.get_or_init(|| disaster);
 
         match disaster {
             Disaster::LostMajority => self.recover(host, None).await,

@@ -56,7 +56,7 @@ impl Run {
         }
     }
 
-    async fn end(&self, host: &Host, fault: Fault) {
+    pub(super) async fn end(&self, host: &Host, fault: Fault) {
         match fault {
             Fault::Distance(_) => self.world.network().set_link(self.plan.conditions.link),
             Fault::Cut(_) | Fault::Mute | Fault::Deaf | Fault::Isolate => {

@@ -9,7 +9,9 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use tokio::time::{sleep, timeout};
 
-use crate::checks::{Checks, Overlaps, Violation, check_daemons, check_mutual_trust};
+use crate::checks::{
+    Checks, Overlaps, Violation, check_daemons, check_mutual_trust, check_open_copies,
+};
 use crate::clock;
 use crate::host::Host;
 use crate::world::World;
@@ -66,6 +68,8 @@ async fn watch_hosts(world: World) -> Result<(), Violation> {
         let hosts = world.hosts();
         check_daemons(&hosts)?;
         check_mutual_trust(&hosts)?;
+        check_open_copies(&hosts)?;
+        hosts.iter().for_each(|host| host.containers().write());
         match world.leader().and_then(|host| host.manager()) {
             Some(leader) => overlaps.check(clock::elapsed(), &leader.local(), &running(&hosts))?,
             None => overlaps.excuse(),

@@ -1,6 +1,7 @@
 //! The course of a run: clients use a cluster while the faults of the plan happen. Then the cluster has to
 //! serve and settle, again after the disaster, and again after the loss of its leader.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,7 +12,7 @@ use shoal_proto::spec::NodeRole;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Disaster, Fault, Plan, Step, observe, pick};
+use super::{Disaster, Fault, Plan, Step, moves, observe, pick};
 use crate::checks::{Expected, check_lock, check_peak, check_root, settled};
 use crate::host::Host;
 use crate::network::Link;
@@ -36,11 +37,17 @@ pub(super) struct Run {
     pub(super) world: World,
     pub(super) plan: Plan,
     pub(super) workload: Workload,
+    /// Empty until the disaster has struck.
+    pub(super) suffered: OnceLock<Disaster>,
 }
 
 /// Runs the plan of the world's seed. Returns a summary, or the violation.
 pub(crate) async fn run(world: World) -> Result<String, String> {
-    let plan = Plan::new(&mut world.random("plan"));
+    let mut plan = Plan::new(&mut world.random("plan"));
+    let is_scripted = moves::is_scripted(world.seed());
+    if is_scripted {
+        plan = plan.for_moves();
+    }
     world.event(format!(
         "{} managers, {} workers, {:?}",
         plan.managers, plan.workers, plan.conditions
@@ -50,9 +57,14 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         world,
         plan,
         workload,
+        suffered: OnceLock::new(),
     };
     run.build().await?;
     observe::start(&run.world);
+    if is_scripted {
+        return run.disturb_moves().await;
+    }
+
     let first = &run.world.hosts()[0];
     let backup = first
         .ask_manager(|manager| async move { manager.backup().await })
@@ -269,6 +281,7 @@ impl Run {
             check_lock(&host, &store)?;
             check_root(&host, &store)?;
         }
+        self.cure_volumes(&store).await?;
         settled(&store, &expected)?;
         if store.level() != LEVEL {
             return Err(format!("the cluster stays at level {}", store.level()));
@@ -325,6 +338,7 @@ fn has_store(host: &Host, store: &Store) -> Result<(), String> {
         && own.tasks().eq(store.tasks())
         && own.networks().eq(store.networks())
         && own.stacks().eq(store.stacks())
+        && own.volumes().eq(store.volumes())
         && own.secrets().eq(store.secrets())
         && own.configs().eq(store.configs());
     is_equal

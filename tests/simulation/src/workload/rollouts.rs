@@ -18,6 +18,7 @@ pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlReque
         return Some(ControlRequest::DrainNode {
             id: store.nodes().choose(random)?.id,
             deadline: deadline.map(Duration::from_secs),
+            keeps_volumes: store.allows(Feature::Volumes) && random.random_bool(0.2),
         });
     }
 

@@ -1,0 +1,64 @@
+//! The decisions about volumes that only an operator can make.
+
+use shoal_manager_core::store::Store;
+use shoal_manager_core::volumes::{Reason, wait_of};
+use shoal_proto::control::ControlRequest;
+use shoal_proto::object::{Standing, Volume};
+
+use super::Disaster;
+use super::run::Run;
+use crate::volumes::GUARDED;
+
+impl Run {
+    /// Makes one decision, and fails if one was necessary. Guarded volumes get none without a disaster.
+    pub(super) async fn cure_volumes(&self, store: &Store) -> Result<(), String> {
+        let cure = store.volumes().find_map(|volume| self.cure(volume));
+        let Some(request) = cure.or_else(|| choose_namesake(store)) else {
+            return Ok(());
+        };
+        let text = format!("the operator has to decide: {request:?}");
+        self.world.event(&text);
+        self.leader()?
+            .ask_manager(|manager| async move { manager.control(request).await })
+            .await?;
+        Err(text)
+    }
+
+    fn cure(&self, volume: &Volume) -> Option<ControlRequest> {
+        let hosts = self.living();
+        let name = volume.name.clone();
+        match self.suffered.get()? {
+            Disaster::LostHost => {
+                let is_lost = hosts
+                    .iter()
+                    .all(|host| host.status().node_id != Some(volume.node));
+                if !is_lost || volume.standing == Standing::Forgotten || volume.moving.is_some() {
+                    return None;
+                }
+                self.world.ledger().acknowledged.lock().remove(&name);
+                Some(ControlRequest::ForgetVolume(volume.id))
+            }
+            Disaster::LostMajority | Disaster::Restore if volume.standing == Standing::InDoubt => {
+                let newest = volume.copies.iter().max_by_key(|copy| copy.epoch);
+                let node = newest.map_or(volume.node, |copy| copy.node);
+                Some(ControlRequest::UseVolume { name, node })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Services with several replicas leave namesakes, between which a later single replica cannot choose.
+fn choose_namesake(store: &Store) -> Option<ControlRequest> {
+    let unplaced = store.tasks().filter(|task| task.node_id.is_none());
+    let wait = unplaced
+        .filter_map(|task| wait_of(store, task))
+        .find(|wait| {
+            matches!(wait.reason, Reason::Ambiguous(_))
+                && !GUARDED.contains(&wait.volume.name.as_str())
+        })?;
+    Some(ControlRequest::UseVolume {
+        name: wait.volume.name.clone(),
+        node: wait.volume.node,
+    })
+}
