@@ -1,13 +1,15 @@
 //! Decides how well a service or a node is. Lists and the dashboard only show the result.
 //!
 //! ## Design notes
-//! A list rates every service, so the health reads only the store's counters and the tasks with errors. The
+//! A list rates every service, so the health reads only the store's counters, the volumes and the tasks with errors. The
 //! [diagnosis](crate::diagnosis) reads all tasks and nodes, and also finds troubles that leave the counters complete:
 //! a single crash, a taken port, a suspect node, or a node that a global service has given up.
 
+mod data;
 mod node;
 mod service;
 
+pub use self::data::{DataFault, DataTrouble};
 pub use self::node::{ManagerFault, NodeHealth};
 pub(crate) use self::service::of_update;
 pub use self::service::{ServiceHealth, TaskCounts};
@@ -23,6 +25,7 @@ pub struct Health {
 pub enum Condition {
     // Services and nodes
     Down,
+    DataLeft,
     // Services
     Healthy,
     Stopped,
@@ -35,6 +38,7 @@ pub enum Condition {
     UpdateFailed,
     RollingBack,
     RolledBack,
+    MoveFailed,
     // Jobs
     Scheduled,
     Running,
@@ -67,6 +71,8 @@ impl Condition {
     pub const fn name_and_urgency(self) -> (&'static str, Urgency) {
         match self {
             Self::Down => ("down", Urgency::Bad),
+            Self::DataLeft => ("data left", Urgency::Warn),
+            Self::MoveFailed => ("move failed", Urgency::Warn),
             Self::Healthy => ("healthy", Urgency::Good),
             Self::Stopped => ("stopped", Urgency::Idle),
             Self::Starting => ("starting", Urgency::Busy),
@@ -99,6 +105,16 @@ impl Condition {
         Health {
             condition: self,
             reason: reason.into(),
+        }
+    }
+}
+
+impl Health {
+    /// Shows a trouble with data, unless a person is needed for another reason.
+    fn or_trouble(self, trouble: Option<DataTrouble<'_>>) -> Self {
+        match (self.condition.name_and_urgency().1, trouble) {
+            (Urgency::Bad | Urgency::Warn, _) | (_, None) => self,
+            (_, Some(trouble)) => trouble.health(),
         }
     }
 }

@@ -29,4 +29,5 @@ mod standby;
 mod stop_delay;
 mod subnets;
 mod update;
+mod volume_troubles;
 mod volumes;

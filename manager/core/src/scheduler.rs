@@ -26,6 +26,7 @@ mod balance;
 mod exclusion;
 mod explain;
 mod gather;
+mod handover;
 mod home;
 mod named;
 mod node;
@@ -54,6 +55,7 @@ pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
 pub(crate) use explain::bytes;
 use gather::Gathering;
+pub(crate) use handover::awaited_writer;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::{is_spread_descriptor, spread_value};
@@ -127,9 +129,12 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
-    if let Err(refusal) = crate::privileges::check_task(&first.spec, &draft.store) {
+    let refusal = crate::privileges::check_task(&first.spec, &draft.store)
+        .err()
+        .map(|failure| failure.message);
+    if let Some(reason) = refusal.or_else(|| awaited_writer(&draft.store, first)) {
         for task in tasks {
-            explain_to(draft, task, &refusal.message);
+            explain_to(draft, task, &reason);
         }
         return;
     }

@@ -164,6 +164,11 @@ impl Store {
         self.services.values()
     }
 
+    /// Services with a writable volume or bind mount, whose removal was requested.
+    pub(crate) fn removed_writers(&self) -> impl Iterator<Item = ServiceId> {
+        self.index.removed_writers.iter().copied()
+    }
+
     /// Services whose endpoint may lack a virtual IP address or a port.
     pub fn services_incomplete(&self) -> impl Iterator<Item = ServiceId> {
         self.index.incomplete.iter().copied()

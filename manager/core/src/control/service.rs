@@ -7,7 +7,9 @@ use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, host};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::{RegistryAuth, ServiceSpec, UpdateOrder};
+use shoal_proto::spec::{
+    MountKind, RegistryAuth, ServiceMode, ServiceSpec, UpdateOrder, VolumeAffinity,
+};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
@@ -27,7 +29,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     warnings.extend(crate::volumes::sharers::parting_warnings(store, &spec));
     warnings.extend(macvlan_warning(store, &spec));
     warnings.extend(platform_warning(store, &spec));
-    warnings.extend(overlap_warning(&spec));
+    warnings.extend(overlap_warning(&spec).or_else(|| second_writer_warning(&spec)));
     warnings.extend(spec.unknown_extensions());
     let settings = host::GROUP.labels().chain([VOLUME_AFFINITY]);
     for label in settings.filter(|label| spec.task.container.labels.contains_key(*label)) {
@@ -91,15 +93,47 @@ fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
     })
 }
 
+/// Returns a warning if a program that has its volume for itself would meet its successor there.
+fn second_writer_warning(spec: &ServiceSpec) -> Option<String> {
+    let mut configs = [("update", &spec.update), ("rollback", &spec.rollback)].into_iter();
+    let (change, _) = configs.find(|(_, config)| {
+        config
+            .as_ref()
+            .is_some_and(|one| one.order == UpdateOrder::StartFirst)
+    })?;
+
+    let is_alone = matches!(
+        spec.mode,
+        ServiceMode::Replicated { replicas: 0 | 1 } | ServiceMode::Global
+    );
+    let mounts = spec.task.container.mounts.iter();
+    let volume = mounts
+        .filter(|mount| mount.kind == MountKind::Volume && !mount.read_only)
+        .map(|mount| &mount.source)
+        .find(|name| {
+            name.contains(".Task.Slot") || is_alone && !name.is_empty() && !name.contains(".Task.")
+        })?;
+    Some(format!(
+        "with start-first, two tasks write to the volume {volume} during each {change}, which can destroy a \
+         database: use --{change}-order stop-first (deploy.{change}_config.order in a stack file)"
+    ))
+}
+
 /// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
 pub(super) fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let is_default = spec.volume_affinity.is_none() && store.allows(Feature::VolumeAffinity);
     // Only the nodes know whether the data of a plugin follows its task.
     let has_plugin = spec.task.container.volume_plugins().next().is_some();
-    (is_default && !has_plugin && spec.follows_volumes()).then(|| {
+    let may_leave =
+        spec.follows_volumes() && store.volume_affinity(spec) == VolumeAffinity::Preferred;
+    let (event, safe) = match store.allows(Feature::Volumes) {
+        true => ("lost", "follow"),
+        false => ("lost or drained", "required"),
+    };
+    (is_default && !has_plugin && may_leave).then(|| {
         format!(
-            "if its node is lost or drained, a task moves without the data in its volumes: for a \
-             database, use --volume-affinity required (label {VOLUME_AFFINITY}=required)"
+            "if its node is {event}, a task moves without the data in its volumes: for a \
+             database, use --volume-affinity {safe} (label {VOLUME_AFFINITY}={safe})"
         )
     })
 }

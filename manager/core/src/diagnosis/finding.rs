@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use shoal_proto::object::Task;
 
+use crate::health::{DataFault, DataTrouble};
 use crate::scheduler::Exclusion;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,8 @@ impl Severity {
 /// Findings of one severity have this order: the whole service, failures of tasks, and their consequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    DataLeft,
+    VolumeMove,
     JobFailed,
     UpdatePaused,
     RolledBack,
@@ -44,6 +47,7 @@ pub enum Kind {
     Exited,
     NodeDown,
     NoRestart,
+    Volume,
     Blocked,
     NoNode,
     RestartDelay,
@@ -57,6 +61,9 @@ impl Kind {
     /// Returns the name for scripts, which `docs/operate/troubleshooting.md` explains.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::DataLeft => "data-left",
+            Self::VolumeMove => "volume-move",
+            Self::Volume => "volume",
             Self::JobFailed => "job-failed",
             Self::UpdatePaused => "update-paused",
             Self::RolledBack => "rolled-back",
@@ -141,6 +148,17 @@ impl Finding {
 
     pub(super) fn is_note(&self) -> bool {
         self.severity == Severity::Note
+    }
+}
+
+impl From<DataTrouble<'_>> for Finding {
+    fn from(trouble: DataTrouble<'_>) -> Self {
+        let kind = match trouble.fault {
+            DataFault::Left => Kind::DataLeft,
+            DataFault::Awaited => Kind::Volume,
+            DataFault::Unmoved => Kind::VolumeMove,
+        };
+        Self::problem(kind, trouble.message).advise(trouble.advice)
     }
 }
 

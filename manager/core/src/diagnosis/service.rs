@@ -1,15 +1,15 @@
-//! The findings about a whole service: its update, its run, its nodes and its ports.
+//! The findings about a whole service: its update, its run, its nodes, its volumes and its ports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::job::RunState;
-use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus};
+use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume};
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
-use crate::health::{self, Condition};
+use crate::health::{self, Condition, DataTrouble};
 use crate::hosts::problems;
 use crate::restart::has_ended_by_itself;
 use crate::revision::beyond_previous;
@@ -41,6 +41,12 @@ pub(super) fn global_nodes(case: Case<'_>) -> BTreeSet<NodeId> {
 pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<Finding> {
     let service = case.service;
     let mut findings = of_ports(case);
+    findings.extend(DataTrouble::of_service(case.store, service).map(Finding::from));
+    findings.extend(
+        case.store
+            .volumes_of_service(&service.spec.name)
+            .filter_map(|volume| of_move(case, volume)),
+    );
 
     if let Some(status) = &service.update_status {
         findings.extend(of_update(service, status));
@@ -62,6 +68,18 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
         findings.extend(of_skipped_nodes(case, global_nodes));
     }
     findings
+}
+
+fn of_move(case: Case<'_>, volume: &Volume) -> Option<Finding> {
+    let target = case.store.node_name(volume.moving.as_ref()?.to);
+    let message = format!(
+        "the volume {} is moving from {} to {target}",
+        volume.name, volume.node_name
+    );
+    Some(
+        Finding::note(Kind::VolumeMove, message)
+            .advise("`shoal volume ls --cluster` shows the progress"),
+    )
 }
 
 fn of_update(service: &Service, status: &UpdateStatus) -> Option<Finding> {

@@ -9,8 +9,10 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
 use super::{Case, Finding, Kind, Severity, failure};
+use crate::health::DataTrouble;
 use crate::privileges;
 use crate::restart::{CRASH_WINDOW, has_ended_by_itself, is_gone, should_restart};
+use crate::scheduler::awaited_writer;
 use crate::slot::is_alive;
 
 /// Time for which a failure is worth a note although its slot runs again.
@@ -101,7 +103,9 @@ fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     let status = &task.status;
     let node = task.node_id.and_then(|id| case.store.node(id));
 
-    let finding = if status.state < TaskState::Assigned {
+    let finding = if let Some(trouble) = DataTrouble::of_task(case.store, task) {
+        trouble.into()
+    } else if status.state < TaskState::Assigned {
         without_node(case, task)
     } else if node.is_none_or(|node| !node.status.is_responsive()) {
         Finding::problem(Kind::NodeDown, "the task's node does not answer")
@@ -125,6 +129,16 @@ fn without_node(case: Case<'_>, task: &Task) -> Finding {
     let status = &task.status;
     if status.error.is_empty() {
         return Finding::waiting(Kind::Starting, "the task waits for the scheduler");
+    }
+
+    let is_moving = case
+        .store
+        .ties(task)
+        .volumes
+        .iter()
+        .any(|volume| volume.moving.is_some());
+    if is_moving || awaited_writer(case.store, task).is_some() {
+        return Finding::waiting(Kind::Starting, &status.error);
     }
 
     // Addresses, forbidden privileges and volumes hold a task back before any filter applies.

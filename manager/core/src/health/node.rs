@@ -3,7 +3,7 @@
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Availability;
 
-use super::{Condition, Health};
+use super::{Condition, DataTrouble, Health};
 use crate::hosts::{Problem, problems};
 use crate::store::Store;
 
@@ -39,6 +39,7 @@ impl NodeHealth {
             (NodeState::Unknown, None) => Condition::Joining.into(),
             (NodeState::Ready, None) => of_availability(store, node),
         };
+        let health = health.or_trouble(DataTrouble::of_node(store, node.id));
         Self { health, problems }
     }
 }

@@ -10,7 +10,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{Condition, Health};
+use super::{Condition, DataTrouble, Health};
 use crate::job::Progress;
 use crate::restart::is_gone;
 use crate::slot::is_up_to_date;
@@ -70,8 +70,15 @@ impl<'a> ServiceHealth<'a> {
 
         let tasks = TaskCounts::of(store, service);
         let error = newest_error.map(|(_, error)| error);
+        // A job whose task waits for its volume would merely count as running.
+        let waiting = store
+            .notable_tasks(service.id)
+            .filter(|_| service.spec.mode.is_job());
+        let waits = waiting.filter_map(|task| DataTrouble::of_task(store, task));
+        let trouble = DataTrouble::of_service(store, service).chain(waits).next();
         Self {
-            health: rate(service, tasks, recent_failures, error.unwrap_or_default()),
+            health: rate(service, tasks, recent_failures, error.unwrap_or_default())
+                .or_trouble(trouble),
             tasks,
             recent_failures,
             error,

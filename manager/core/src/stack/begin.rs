@@ -291,7 +291,8 @@ impl Begun {
         for warning in lifted.into_iter().flatten() {
             self.warnings.push(format!("service {name}: {warning}"));
         }
-        if was_global && wanted.spec.follows_volumes() {
+        let finds_data = self.after.allows(Feature::Volumes) && wanted.spec.is_single();
+        if was_global && wanted.spec.follows_volumes() && !finds_data {
             self.warnings.push(format!(
                 "service {name} is no longer global, so its tasks may start on nodes without their volumes: \
                  add a placement constraint"

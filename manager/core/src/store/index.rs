@@ -50,6 +50,7 @@ pub(crate) struct Index {
     pub(super) vnis: OrdMap<u32, NetworkId>,
     /// Services that may lack a virtual IP address or a port.
     pub(super) incomplete: OrdSet<ServiceId>,
+    pub(super) removed_writers: OrdSet<ServiceId>,
     pub(super) ingress: Option<NetworkId>,
     pub(super) tunnel_ends: TunnelEnds,
     pub(super) secret_users: OrdSet<(SecretId, ServiceId)>,
@@ -404,6 +405,9 @@ impl Index {
                 self.config_users.insert((config.id, id));
             }
         }
+        if service.pending_delete && service.spec.task.container.writes_data() {
+            self.removed_writers.insert(id);
+        }
         if may_be_incomplete(service) {
             self.incomplete.insert(id);
         }
@@ -427,6 +431,7 @@ impl Index {
         let id = service.id;
         self.shared_names.remove(&id);
         self.incomplete.remove(&id);
+        self.removed_writers.remove(&id);
         if !service.pending_delete {
             self.service_names.remove(service.spec.name.as_str());
             for key in wanted_ports(service) {

@@ -1,0 +1,208 @@
+//! Users learn of each danger to their data.
+
+use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
+use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::{MoveCause, MoveFailure, Volume};
+use shoal_proto::spec::{Mount, MountKind, ServiceSpec, UpdateOrder, VolumeAffinity};
+use shoal_proto::stack::StackService;
+
+use crate::change::Change;
+use crate::diagnosis::{Diagnosis, Kind};
+use crate::health::{Condition, DataTrouble, NodeHealth, ServiceHealth};
+use crate::testing::{World, image, replicated, with_task};
+
+const N1: NodeId = NodeId::from_bits(1);
+
+fn writer(name: &str, replicas: u64, volume: &str) -> ServiceSpec {
+    with_task(replicated(name, replicas), |task| {
+        task.container.mounts.push(Mount {
+            target: "/rows".into(),
+            source: volume.into(),
+            kind: MountKind::Volume,
+            ..Mount::default()
+        });
+    })
+}
+
+/// Returns a cluster of two nodes with a database on n1.
+fn database(affinity: VolumeAffinity) -> (World, ServiceId) {
+    let mut world = World::new(1);
+    let id = world.create(ServiceSpec {
+        volume_affinity: Some(affinity),
+        ..writer("db", 1, "rows")
+    });
+    world.run();
+    world.add_node(2);
+    (world, id)
+}
+
+fn wait(world: &mut World) {
+    for _ in 0..3 {
+        world.pass(600);
+        world.run();
+    }
+}
+
+fn rows(world: &World) -> Volume {
+    Volume::clone(world.store.volume_at("rows", N1).unwrap())
+}
+
+/// Checks the summary, `service why` and the facts for the doctor.
+#[track_caller]
+fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind, cure: &str) {
+    let service = world.service(id);
+    assert_eq!(
+        ServiceHealth::of(&world.store, &service, world.now)
+            .health
+            .condition,
+        condition
+    );
+
+    let found = Diagnosis::of(&world.store, &service, world.now);
+    assert!(!found.is_as_wanted());
+    assert!(
+        found
+            .findings
+            .iter()
+            .any(|one| one.kind == kind && one.advice.contains(cure)),
+        "{found:?}"
+    );
+    assert!(DataTrouble::all(&world.store)[0].advice.contains(cure));
+}
+
+#[test]
+fn data_that_was_left_outlasts_its_task_and_its_service_until_a_user_settles_it() {
+    let (mut world, id) = database(VolumeAffinity::Preferred);
+    world.limit_history(0);
+    world.lose(1);
+    wait(&mut world);
+    world.back(1);
+    world.update(id, |spec| image(spec, "db:2"));
+    wait(&mut world);
+    assert_told(
+        &world,
+        id,
+        Condition::DataLeft,
+        Kind::DataLeft,
+        "volume use rows n1",
+    );
+
+    let of_node = |world: &World| {
+        NodeHealth::of(&world.store, world.store.node(N1).unwrap(), None)
+            .health
+            .condition
+    };
+    assert_eq!(of_node(&world), Condition::Ready);
+    world.remove(id);
+    world.run();
+    assert_eq!(of_node(&world), Condition::DataLeft);
+
+    world
+        .request(ControlRequest::ForgetVolume(rows(&world).id))
+        .unwrap();
+    assert_eq!(of_node(&world), Condition::Ready);
+    assert!(DataTrouble::all(&world.store).is_empty());
+}
+
+#[test]
+fn the_wait_for_a_lost_volume_names_its_cure() {
+    let (mut world, id) = database(VolumeAffinity::Follow);
+    world.lose(1);
+    wait(&mut world);
+    assert_told(
+        &world,
+        id,
+        Condition::Down,
+        Kind::Volume,
+        "volume forget rows n1",
+    );
+}
+
+#[test]
+fn a_failed_move_is_a_problem_although_the_task_runs() {
+    let (mut world, id) = database(VolumeAffinity::Follow);
+    let move_failure = Some(MoveFailure {
+        cause: MoveCause::User,
+        reason: "the disk is full".into(),
+        at: world.now,
+        targets: vec![NodeId::from_bits(2)],
+        stops: 0,
+    });
+    world.apply(&[Change::update(Volume {
+        move_failure,
+        ..rows(&world)
+    })]);
+    assert_told(
+        &world,
+        id,
+        Condition::MoveFailed,
+        Kind::VolumeMove,
+        "volume move rows n2",
+    );
+}
+
+#[test]
+fn a_pruned_writer_stops_before_its_successor_starts() {
+    let mut world = World::new(1);
+    let deploy = |world: &mut World, name| {
+        let request = StackRequest {
+            name: "shop".into(),
+            services: vec![StackService {
+                spec: writer(name, 1, "rows"),
+                ..StackService::default()
+            }],
+            prune: true,
+            ..StackRequest::default()
+        };
+        world
+            .request(ControlRequest::DeployStack(Box::new(request)))
+            .unwrap();
+        world.run();
+        world.store.service_by_name(name).unwrap().id
+    };
+    deploy(&mut world, "db");
+    let sharer = world.create(writer("web", 2, "rows"));
+    world.run();
+
+    world.stubborn = true;
+    let successor = deploy(&mut world, "postgres");
+    let stranger = world.create(writer("cache", 1, "keys"));
+    world.scale(sharer, 3);
+    world.run();
+    assert_eq!(
+        [successor, stranger, sharer].map(|id| world.running(id).len()),
+        [0, 1, 3]
+    );
+    assert!(
+        world.runnable(successor)[0]
+            .status
+            .error
+            .contains("removed service db")
+    );
+
+    world.stubborn = false;
+    world.run();
+    assert_eq!(world.running(successor).len(), 1);
+}
+
+#[test]
+fn start_first_gets_a_warning_only_for_a_single_writer() {
+    for (replicas, volume, warns) in [
+        (1, "rows", true),
+        (2, "rows", false),
+        (2, "rows{{.Task.Slot}}", true),
+        (1, "", false),
+    ] {
+        let mut spec = writer("db", replicas, volume);
+        spec.update.get_or_insert_default().order = UpdateOrder::StartFirst;
+        let answer = World::new(1).request(ControlRequest::CreateService(Box::new(spec)));
+        let Ok(ControlResponse::Service(_, warnings)) = answer else {
+            panic!("{answer:?}");
+        };
+        assert_eq!(
+            warnings.concat().contains("two tasks write"),
+            warns,
+            "{replicas} {volume}"
+        );
+    }
+}
