@@ -9,6 +9,7 @@ mod global;
 mod hosts;
 mod interruptions;
 mod job;
+mod known_volumes;
 mod listening;
 mod named;
 mod network;

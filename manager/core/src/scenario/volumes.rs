@@ -84,20 +84,22 @@ impl Database {
 
 #[test]
 fn a_slot_returns_after_crashes_an_update_and_a_scale_to_zero() {
-    let mut db = Database::new(None);
-    for _ in 0..7 {
+    for level in [3, LEVEL] {
+        let mut db = Database::of(spec(None), level);
+        for _ in 0..7 {
+            assert_eq!(db.crash(), "n1");
+        }
+        db.world.update(db.id, |spec| image(spec, "web:2"));
+        assert_eq!(db.after(10), "n1");
+        db.scale(&[0, 1]);
+        assert_eq!(db.after(0), "n1");
+        db.world.availability(1, Availability::Pause);
         assert_eq!(db.crash(), "n1");
-    }
-    db.world.update(db.id, |spec| image(spec, "web:2"));
-    assert_eq!(db.after(10), "n1");
-    db.scale(&[0, 1]);
-    assert_eq!(db.after(0), "n1");
-    db.world.availability(1, Availability::Pause);
-    assert_eq!(db.crash(), "n1");
 
-    db.world.remove(db.id);
-    db.world.run();
-    assert_eq!(db.world.store.homes_of_service(db.id).count(), 0);
+        db.world.remove(db.id);
+        db.world.run();
+        assert_eq!(db.world.store.homes_of_service(db.id).count(), 0);
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{MovePhase, Standing, Volume, VolumeMove};
-use shoal_proto::volume::{Duty, Transfer, VolumeRecord};
+use shoal_proto::volume::{Duty, Origin, Transfer, VolumeRecord};
 
 use crate::store::Store;
 
@@ -46,13 +46,15 @@ fn duty_of_holder(store: &Store, volume: &Volume) -> Duty {
 
 fn duty_of_other(volume: &Volume, node: NodeId) -> Option<Duty> {
     let copy = volume.copies.iter().find(|copy| copy.node == node)?;
-    if copy.is_source && volume.is_confirmed() {
-        return Some(Duty::Retire);
-    }
-
-    // A machine that has joined again, or a clone of one, must be able to run the tasks of global services.
-    let is_global = volume.users.iter().all(|user| user.slot == 0);
-    (copy.epoch != volume.epoch || !is_global).then_some(Duty::Close)
+    Some(match copy.epoch {
+        // A machine that has joined again may have the only data, and its global services need their volumes.
+        epoch if epoch == volume.epoch && volume.standing != Standing::InDoubt => Duty::Hold {
+            origin: Origin::Copy { epoch },
+            is_needed: true,
+        },
+        _ if copy.is_source && volume.is_confirmed() => Duty::Retire,
+        _ => Duty::Close,
+    })
 }
 
 fn transfer(store: &Store, moving: &VolumeMove, peer: NodeId) -> Transfer {

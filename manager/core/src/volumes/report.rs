@@ -47,7 +47,9 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
     let marks = disk.visible.values().filter_map(|copy| copy.mark);
     let involved = store.volumes_involving(node).map(|volume| volume.id);
     let ids = BTreeSet::from_iter(involved.chain(marks.map(|mark| mark.id)));
-    let known = ids.into_iter().filter_map(|id| store.volume(id));
+    let mut known = Vec::from_iter(ids.into_iter().filter_map(|id| store.volume(id)));
+    // An inherited volume replaces a new namesake, which cannot be changed afterwards.
+    known.sort_by_key(|volume| volume.node != node);
 
     let mut created = BTreeSet::new();
     let mut changes = Vec::new();
