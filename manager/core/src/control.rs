@@ -38,6 +38,7 @@ pub use token::use_token;
 
 pub use self::outage::Outage;
 use crate::change::Change;
+use crate::mover;
 use crate::store::Store;
 use crate::volumes::{self, decide};
 use version::check_version;
@@ -181,9 +182,11 @@ pub fn plan_request(
         ControlRequest::UpdateNode { id, version, spec } => {
             node::update(store, *id, *version, spec, context)
         }
-        ControlRequest::DrainNode { id, deadline, .. } => {
-            steering::drain(store, *id, *deadline, context.now)
-        }
+        ControlRequest::DrainNode {
+            id,
+            deadline,
+            keeps_volumes,
+        } => steering::drain(store, *id, *deadline, *keeps_volumes, context.now),
         ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),
         ControlRequest::CreateJoinToken { digest, spec } => {
@@ -194,9 +197,10 @@ pub fn plan_request(
         ControlRequest::RemoveUser(name) => user::remove(store, name),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
-        ControlRequest::MoveVolume { .. } | ControlRequest::CancelVolumeMove(_) => {
-            Err(Failure::invalid("volumes cannot move"))
+        ControlRequest::MoveVolume { id, to } => {
+            mover::start(store, *id, *to, context.now).map(done)
         }
+        ControlRequest::CancelVolumeMove(id) => mover::cancel(store, *id).map(done),
         ControlRequest::UseVolume { name, node } => decide::choose(store, name, *node).map(done),
         ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
         ControlRequest::ReportVolumes { node, report } => {

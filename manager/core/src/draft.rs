@@ -6,11 +6,11 @@
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
-use shoal_proto::id::{IdSource, ServiceId, TaskId, VolumeId};
+use shoal_proto::id::{IdSource, NodeId, ServiceId, TaskId, VolumeId};
 use shoal_proto::object::{Service, Task, TaskStatus, Volume};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -29,6 +29,8 @@ pub(crate) struct Draft<'a> {
     /// See `Planner::set_tenure`.
     pub(crate) tenure: Option<Duration>,
     pub(crate) ids: &'a mut dyn IdSource,
+    /// See `Plan::sources`.
+    pub(crate) sources: BTreeSet<NodeId>,
     /// Ids for the next tasks, the lowest last.
     task_ids: Vec<TaskId>,
     changes: Vec<Change>,
@@ -77,6 +79,7 @@ impl<'a> Draft<'a> {
             now,
             tenure: None,
             ids,
+            sources: BTreeSet::new(),
             task_ids: Vec::new(),
             changes: Vec::new(),
             task_at: ByTask::default(),
@@ -143,6 +146,7 @@ impl<'a> Draft<'a> {
             changes: self.changes,
             waiting: self.waiting,
             timers: self.timers,
+            sources: self.sources,
             invalid,
         }
     }

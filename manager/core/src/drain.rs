@@ -5,6 +5,8 @@
 //! as lost, like the task of a failed node. Global services often serve the other tasks of their node, for example
 //! by shipping logs, so their tasks stay until the others have ended. The task of a job would lose its work by
 //! a move, so it may finish until the deadline.
+//!
+//! A task that moves with its volumes is left to `mover`. Only a deadline that a user has set stops it earlier.
 
 mod progress;
 
@@ -24,7 +26,8 @@ use crate::plan::Due;
 use crate::restart::{STOP_TIMEOUT, grace, is_gone, should_restart};
 use crate::slot::is_serving;
 use crate::store::Store;
-pub use progress::{Step, progress};
+use crate::volumes::moves::{is_time_up, keeps_volumes, stays_with_data};
+pub use progress::{Step, awaited_volumes, progress};
 
 /// Returns whether the node of `task` is unreachable or removed, or is drained and gives the task no more time.
 pub(crate) fn is_lost(store: &Store, task: &Task, now: Timestamp) -> bool {
@@ -43,6 +46,13 @@ pub(crate) fn of_node(store: &Store, id: NodeId) -> Option<Drain> {
 
 /// Returns whether the node of `task` is drained, and lets the task run on for now.
 pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
+    if let Some(node) = task.node_id
+        && stays_with_data(store, task)
+        && !(keeps_volumes(store, node) && is_of_job(store, task))
+    {
+        return !is_time_up(store, node, now);
+    }
+
     let drain = task.node_id.and_then(|id| of_node(store, id));
     if let Some(drain) = drain
         && is_of_job(store, task)
@@ -53,7 +63,8 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
         return false;
     };
     if let Some(node) = task.slot().node() {
-        return last_stop(store, node, drain).is_some_and(|end| now < end);
+        return last_stop(store, node, drain).is_some_and(|end| now < end)
+            || waits_for_moves(store, node, now);
     }
 
     // An operator who drains all nodes shuts the cluster down. Only start-first asks for a wait even then.
@@ -61,6 +72,13 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     let starts_first =
         service.is_some_and(|service| move_order(service) == UpdateOrder::StartFirst);
     now < drain.end() && should_restart(task, now) && (starts_first || !is_total(store))
+}
+
+/// Returns whether tasks stay on a node for their volumes, or may return there.
+fn waits_for_moves(store: &Store, node: NodeId, now: Timestamp) -> bool {
+    !is_time_up(store, node, now)
+        && (present(store, node).any(|task| stays_with_data(store, task))
+            || store.volumes_on(node).any(|volume| volume.moving.is_some()))
 }
 
 fn is_of_job(store: &Store, task: &Task) -> bool {
@@ -94,11 +112,12 @@ fn last_stop(store: &Store, node: NodeId, drain: Drain) -> Option<Timestamp> {
     Some(drain.end().after(longest).after(STOP_TIMEOUT))
 }
 
-/// Returns the task of a slot that has to move off a drained node.
+/// Returns the task of a slot that has to move off a drained node, without volumes.
 pub(crate) fn leaving<'a>(store: &Store, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     slot.iter()
         .filter(|task| is_serving(task) && task.slot().node().is_none())
-        .find(|task| task.node_id.and_then(|id| of_node(store, id)).is_some())
+        .filter(|task| task.node_id.and_then(|id| of_node(store, id)).is_some())
+        .find(|task| !stays_with_data(store, task))
 }
 
 /// Sets the timer of a drained node, and returns the services that have to move tasks off it.

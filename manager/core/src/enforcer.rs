@@ -5,7 +5,7 @@
 //! If a node no longer satisfies the constraints of a task, Swarm marks the task as `REJECTED`
 //! while its container is still running. Shoal sets the desired state to `SHUTDOWN` instead. The
 //! task keeps its state, and so its address, until the agent reports that the container stopped.
-//! The orchestrator creates the replacement.
+//! The orchestrator creates the replacement. A task that moves with its volumes is left to `mover`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::draft::Draft;
 use crate::plan::Due;
 use crate::restart::is_gone;
 use crate::slot::{is_alive, predecessor};
+use crate::volumes::moves::stays_with_data;
 
 /// Tasks become orphaned after their node was unreachable for this time, as in Swarm.
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -103,7 +104,9 @@ fn enforce_on(
     };
     for task in tasks {
         let may_begin = changed.contains(&task.service_id);
-        let reason = if !is_welcome(draft, constraints, &node, &task, may_begin) {
+        let reason = if !is_welcome(draft, constraints, &node, &task, may_begin)
+            && !stays_with_data(&draft.store, &task)
+        {
             Some("assigned node no longer meets constraints")
         } else if !task.resource_names().all(is_offered)
             || !take(&mut free, &task.spec.resources.reservations)

@@ -80,8 +80,17 @@ fn holders(store: &Store, kept: &KeptImage) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns whether a node may load the kept image `exact_name` from other nodes.
+/// Returns whether a node may load an image from other nodes that it keeps, or needs after a move of volumes.
 pub fn may_load(store: &Store, node: NodeId, exact_name: &str) -> bool {
+    let mut moves = store
+        .volumes_moving()
+        .filter_map(|volume| volume.moving.as_ref());
+    if moves.any(|moving| {
+        moving.to == node && moving.images.iter().any(|image| image.name == exact_name)
+    }) {
+        return store.node(node).is_some();
+    }
+
     let (Some((name, _)), Some(known)) = (exact_name.split_once('@'), store.node(node)) else {
         return false;
     };

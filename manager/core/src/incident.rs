@@ -3,7 +3,7 @@
 mod lifecycle;
 
 use shoal_proto::cause::Cause;
-use shoal_proto::object::{Node, NodeState, Service, Task};
+use shoal_proto::object::{Node, NodeState, Service, Task, Volume};
 use shoal_proto::task_state::TaskState;
 
 pub use self::lifecycle::Fact;
@@ -32,6 +32,10 @@ pub enum Incident<'a> {
     TaskRestarted(&'a Task, RestartReason),
     /// The task was placed on another node than its volumes.
     DataLeft(&'a Task),
+    VolumeMoveStarted(&'a Volume),
+    VolumeMoved(&'a Volume),
+    /// A move has failed, was cancelled or cannot begin. The text is the reason.
+    VolumeMoveFailed(&'a Volume, &'a str),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -51,6 +55,7 @@ pub fn incidents(change: &Event) -> impl Iterator<Item = Incident<'_>> {
         (Some(Object::Service(old)), Some(Object::Service(new))) => {
             [of_rebalance(old, new), of_update(old, new), None]
         }
+        (Some(Object::Volume(old)), Some(Object::Volume(new))) => [of_volume(old, new), None, None],
         _ => [None, None, None],
     };
     let general = lifecycle::incidents(change).into_iter();
@@ -90,6 +95,26 @@ fn of_node<'a>(old: &Node, node: &'a Node) -> Option<Incident<'a>> {
     } else {
         let is_back = node.status.is_responsive() && (was_down || old.status.silent);
         is_back.then_some(Incident::NodeReadyAgain(node))
+    }
+}
+
+fn of_volume<'a>(old: &Volume, volume: &'a Volume) -> Option<Incident<'a>> {
+    let target = |volume: &Volume| volume.moving.as_ref().map(|moving| moving.to);
+    let reason = volume
+        .move_failure
+        .as_ref()
+        .map(|failure| failure.reason.as_str());
+    match (target(old), target(volume)) {
+        (before, Some(to)) => (before != Some(to)).then_some(Incident::VolumeMoveStarted(volume)),
+        (Some(to), None) if to == volume.node => Some(Incident::VolumeMoved(volume)),
+        (Some(_), None) => Some(Incident::VolumeMoveFailed(
+            volume,
+            reason.unwrap_or("the move was cancelled"),
+        )),
+        (None, None) => old
+            .move_failure
+            .is_none()
+            .then_some(Incident::VolumeMoveFailed(volume, reason?)),
     }
 }
 

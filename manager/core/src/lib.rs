@@ -36,6 +36,7 @@ pub mod incident;
 pub mod job;
 mod lifted;
 pub mod lost_nodes;
+pub mod mover;
 mod orchestrator;
 pub mod plan;
 pub mod privileges;

@@ -3,7 +3,7 @@
 
 mod batch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::object::{Slot, Task};
@@ -36,7 +36,7 @@ pub enum Due {
     Service(ServiceId),
     /// A slot in which a restart delay ends.
     Slot(SlotKey),
-    /// A node whose tasks become orphaned, whose drain ends, or which starts a rebalancing.
+    /// A node whose tasks become orphaned, whose drain ends, whose volumes may move, or which starts a rebalancing.
     Node(NodeId),
     /// The tasks that wait for a node.
     Placement,
@@ -63,6 +63,8 @@ pub struct Plan {
     pub waiting: Vec<Waiting>,
     /// The objects that have to be looked at again, and when.
     pub timers: BTreeMap<Due, Timestamp>,
+    /// Nodes whose volumes are moving or have to. Almost any change affects a move, so the next pass checks them again.
+    pub sources: BTreeSet<NodeId>,
     /// Why the pass ended early: a planner made a change that the store refuses.
     pub invalid: Option<String>,
 }

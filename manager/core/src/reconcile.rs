@@ -30,7 +30,7 @@ use crate::rollout::rebalance;
 use crate::slot::Freshness;
 use crate::store::Store;
 use crate::{
-    allocator, drain, enforcer, job, orchestrator, reaper, scheduler, stack, standby, update,
+    allocator, drain, enforcer, job, mover, orchestrator, reaper, scheduler, stack, standby, update,
 };
 
 /// The objects that a pass of the planners has to check.
@@ -42,6 +42,8 @@ pub struct Dirty {
     pub services: BTreeSet<ServiceId>,
     pub slots: BTreeSet<SlotKey>,
     pub nodes: BTreeSet<NodeId>,
+    /// Further nodes whose volumes may have to move.
+    pub sources: BTreeSet<NodeId>,
     pub networks: BTreeSet<NetworkId>,
     pub stacks: BTreeSet<StackId>,
     /// Services with new tasks that need an address or a node.
@@ -81,6 +83,7 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
         dirty.widen(store);
         update::renew_deadlines(&mut draft);
     }
+    mover::renew_deadlines(&mut draft, &dirty.sources);
 
     for node in &dirty.nodes {
         enforcer::orphan(&mut draft, *node);
@@ -225,7 +228,9 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
         allocator::allocate_tasks(draft, *service);
     }
 
-    scheduler::schedule(draft, &groups);
+    let sources = dirty.nodes.union(&dirty.sources).copied();
+    let reservations = mover::reconcile(draft, sources, &mut groups);
+    scheduler::schedule(draft, &groups, &reservations);
 }
 
 /// Returns whether `task` runs the current spec of its service: the opposite of Swarm's
@@ -249,6 +254,7 @@ pub struct Planner {
     /// Time for which this manager has led; `None` if it does not matter.
     tenure: Option<Duration>,
     timers: BTreeMap<Due, Timestamp>,
+    sources: BTreeSet<NodeId>,
 }
 
 impl Planner {
@@ -269,7 +275,7 @@ impl Planner {
     /// Commit the returned changes before the next call, and pass the resulting store to that call.
     /// If a batch is refused, drop the remaining ones and call [`Planner::reset`].
     pub fn plan(&mut self, store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> Plan {
-        let dirty = self.dirty(store, now);
+        let mut dirty = self.dirty(store, now);
         self.seen = Some(store.version());
         if dirty.is_empty() {
             return Plan::default();
@@ -284,7 +290,9 @@ impl Planner {
         self.timers.retain(|due, _| !dirty.covers(*due));
         let mut draft = Draft::new(store, now, ids);
         draft.tenure = self.tenure;
+        dirty.sources.append(&mut self.sources);
         let plan = plan_draft(draft, &dirty);
+        self.sources.clone_from(&plan.sources);
         for (due, at) in &plan.timers {
             let timer = self.timers.entry(*due).or_insert(*at);
             *timer = (*timer).min(*at);

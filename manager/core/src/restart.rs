@@ -22,6 +22,7 @@ use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::store::Store;
+use crate::volumes::moves::stays_with_data;
 
 /// A task that fails within this time after its start counts as crashed.
 pub(crate) const CRASH_WINDOW: Duration = Duration::from_secs(10);
@@ -196,6 +197,14 @@ pub(crate) enum Replacement {
     Update,
 }
 
+/// Returns whether a drain stops a sound task only until its volumes are in reach again. That is no restart.
+fn is_suspended(store: &Store, task: &Task) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    !task.status.state.is_terminal()
+        && !is_gone(node.map(Arc::as_ref))
+        && stays_with_data(store, task)
+}
+
 /// Stops a runnable task that terminated or lost its node, and creates its replacement.
 pub(crate) fn restart(
     draft: &mut Draft<'_>,
@@ -215,7 +224,9 @@ pub(crate) fn restart(
             Source::Current,
             (RestartTrack::default(), Duration::ZERO, String::new()),
         ),
-        Replacement::Restart { by_update, source } if should_restart(task, draft.now) => {
+        Replacement::Restart { by_update, source }
+            if should_restart(task, draft.now) || is_suspended(&draft.store, task) =>
+        {
             (by_update, source, follow(task, lost, draft.now))
         }
         Replacement::Restart { .. } | Replacement::None => return,

@@ -10,6 +10,7 @@
 mod budget;
 pub(crate) mod moves;
 pub(crate) mod rebalance;
+mod turns;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use crate::slot::Slots;
 use crate::store::Store;
 use crate::update::{self, SlotState};
 use budget::Budget;
+pub(crate) use turns::Turns;
 
 /// Takes the next steps of the service's update, drains and rebalancing.
 pub(crate) fn advance(draft: &mut Draft<'_>, id: ServiceId, slots: &Slots) {
@@ -39,7 +41,7 @@ pub(crate) fn advance(draft: &mut Draft<'_>, id: ServiceId, slots: &Slots) {
         service = update::conclude(draft, &service, &states);
     }
 
-    let mut budget = Budget::of(&service, &states, draft.now);
+    let mut budget = Budget::of(&draft.store, &service, &states, draft.now);
     let timers = states.iter().filter_map(SlotState::changes_at);
     if let Some(next) = timers.chain(budget.changes_at).min() {
         draft.wake(Due::Service(id), next);

@@ -28,9 +28,11 @@ mod explain;
 mod gather;
 mod handover;
 mod home;
+mod moving;
 mod named;
 mod node;
 mod pressure;
+mod target;
 mod tree;
 
 use std::sync::Arc;
@@ -57,6 +59,7 @@ pub(crate) use explain::bytes;
 use gather::Gathering;
 pub(crate) use handover::awaited_writer;
 use node::{Cluster, Needs};
+pub(crate) use target::{Arrival, Reservations, Targets};
 use tree::Tree;
 pub(crate) use tree::{is_spread_descriptor, spread_value};
 
@@ -71,7 +74,7 @@ const EXPLAIN_INTERVAL: Duration = Duration::from_secs(5);
 const ASSIGNED_MESSAGE: &str = "scheduler assigned task to node";
 
 /// Places the waiting tasks of these services.
-pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
+pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId], reservations: &Reservations) {
     let mut cluster: Option<Cluster> = None;
 
     // Tasks are read from a copy, because the draft changes while they are placed.
@@ -91,7 +94,8 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
         // Neighbouring slots go to different nodes, so scaling down can remove the highest numbers.
         tasks.sort_by_cached_key(|task| (task.spec_version, task.slot));
         for group in tasks.chunk_by(|a, b| a.spec_version == b.spec_version) {
-            let cluster = cluster.get_or_insert_with(|| Cluster::observe(&view));
+            let cluster =
+                cluster.get_or_insert_with(|| reservations.subtract_from(Cluster::observe(&view)));
             place_group(draft, cluster, *service, group);
         }
     }

@@ -27,6 +27,7 @@ use crate::plan::{Due, SlotKey};
 use crate::reaper;
 use crate::slot::{is_alive, is_runnable, is_up_to_date, tasks_in};
 use crate::store::Store;
+use crate::volumes::moves::stays_with_data;
 
 /// Time that silent nodes get if the managers may have been cut off themselves. An agent that has long been without a
 /// session needs up to 20 s for its next attempt.
@@ -90,7 +91,7 @@ fn may_return(store: &Store, task: &Task, slot: &[Arc<Task>]) -> bool {
     };
 
     !service.spec.mode.is_job()
-        && node.spec.availability != Availability::Drain
+        && (node.spec.availability != Availability::Drain || stays_with_data(store, task))
         && task.status.state != TaskState::Orphaned
         && !is_superseded
         && !slot.iter().any(is_rival)

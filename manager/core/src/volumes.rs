@@ -3,6 +3,7 @@
 //! The store keeps the users of each volume, and tells which volumes tie a task (`store/volumes.rs`).
 
 pub(crate) mod decide;
+pub(crate) mod moves;
 mod record;
 pub mod report;
 pub(crate) mod sharers;

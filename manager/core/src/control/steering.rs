@@ -32,6 +32,7 @@ pub(super) fn drain(
     store: &Store,
     id: NodeId,
     deadline: Option<Duration>,
+    keeps_volumes: bool,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
     check_rollouts(store)?;
@@ -47,8 +48,16 @@ pub(super) fn drain(
         drained.drain = Some(Drain {
             since: now,
             deadline,
-            ..Drain::default()
+            is_deadline_set: store.allows(Feature::Volumes),
+            keeps_volumes,
         });
+    }
+    if keeps_volumes {
+        store.require(Feature::Volumes, "keeping the volumes on a drained node")?;
+        drained.drain.get_or_insert_with(|| store.new_drain(now));
+    }
+    if let Some(drain) = &mut drained.drain {
+        drain.keeps_volumes = keeps_volumes;
     }
     Ok(one(Change::update(drained), Reply::Node(id)))
 }

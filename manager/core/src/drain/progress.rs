@@ -4,13 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, Volume};
 use shoal_proto::task_state::TaskState;
 
 use super::{is_of_job, present};
 use crate::restart::is_gone;
 use crate::slot::is_runnable;
 use crate::store::Store;
+use crate::volumes::moves::{
+    Group, Unplaced, describe, holds_tasks, keeps_volumes, stays_with_data,
+};
 
 /// The step at which the drain of one task stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub enum Step {
     Retrying(String),
     /// The replacement is on the node with this name.
     Moving(String),
+    /// The task leaves with its volumes. The text tells how far these are.
+    Volume(String),
     Stopping,
 }
 
@@ -45,6 +50,7 @@ impl fmt::Display for Step {
                 "trying again, because its replacement has ended ({error})"
             ),
             Self::Moving(node) => write!(f, "moving to {node}"),
+            Self::Volume(text) => f.write_str(text),
             Self::Stopping => f.write_str("stopping"),
         }
     }
@@ -64,6 +70,30 @@ pub fn progress(store: &Store, node: NodeId) -> Vec<(&Arc<Task>, Step)> {
         .collect()
 }
 
+/// Returns the volumes for which the drain of a node waits: those that have to leave it, and those whose new node has not
+/// confirmed them.
+pub fn awaited_volumes(store: &Store, node: NodeId) -> Vec<&Arc<Volume>> {
+    if keeps_volumes(store, node) {
+        return Vec::new();
+    }
+
+    let groups = Group::all_on(store, node, &Unplaced::of(store)).into_iter();
+    let leaving = groups.filter(|group| {
+        group.moving().is_some() || holds_tasks(store, &group.volumes, group.affinity())
+    });
+    let is_in_transit = |volume: &&Arc<Volume>| {
+        !volume.is_confirmed()
+            && volume
+                .copies
+                .iter()
+                .any(|copy| copy.node == node && copy.is_source)
+    };
+    leaving
+        .flat_map(|group| group.volumes)
+        .chain(store.volumes_involving(node).filter(is_in_transit))
+        .collect()
+}
+
 fn step(store: &Store, task: &Task) -> Step {
     if !is_runnable(task) {
         return Step::Stopping;
@@ -73,6 +103,11 @@ fn step(store: &Store, task: &Task) -> Step {
     }
     if task.slot().node().is_some() {
         return Step::Last;
+    }
+    if stays_with_data(store, task)
+        && let Some(volume) = store.ties(task).volumes.first()
+    {
+        return Step::Volume(describe(store, volume));
     }
 
     let mut slot = store.tasks_of_slot(task.service_id, task.slot);

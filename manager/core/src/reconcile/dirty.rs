@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::StackId;
-use shoal_proto::object::{Network, Node, Service, Task};
-use shoal_proto::spec::Availability;
+use shoal_proto::object::{Network, Node, Service, Task, Volume};
+use shoal_proto::spec::{Availability, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
@@ -13,6 +13,7 @@ use crate::plan::{Due, SlotKey};
 use crate::restart::is_gone;
 use crate::slot::is_runnable;
 use crate::store::{Event, Store, stack_name};
+use crate::volumes::moves::{is_drained, may_be_tied};
 use crate::{allocator, drain, update};
 
 impl Dirty {
@@ -39,6 +40,9 @@ impl Dirty {
                         _ => None,
                     };
                     dirty.service(before, after);
+                    if before.is_none_or(|old| old.spec != after.spec || after.pending_delete) {
+                        dirty.volumes_of(store, before, after);
+                    }
                 }
                 (before, Some(Object::Task(after))) => {
                     let before = before.as_ref().and_then(as_task);
@@ -61,7 +65,11 @@ impl Dirty {
                 // The released address may be given to a waiting task.
                 (Some(Object::Attachment(_)), None) => dirty.capacity = true,
                 (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => {
-                    dirty.capacity = true
+                    for object in event.before.iter().chain(&event.after) {
+                        if let Object::Volume(volume) = object {
+                            dirty.volume(store, volume);
+                        }
+                    }
                 }
                 (_, Some(Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))) => {}
                 (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
@@ -119,6 +127,7 @@ impl Dirty {
         );
         self.networks = store.networks().map(|network| network.id).collect();
         self.stacks = store.stacks().map(|stack| stack.id()).collect();
+        self.sources = store.volumes_moving().map(|volume| volume.node).collect();
         self.slots.clear();
         self.capacity = true;
     }
@@ -169,7 +178,48 @@ impl Dirty {
         self.capacity |= before.is_some_and(|before| before.endpoint != after.endpoint);
     }
 
+    /// A spec decides whether the volumes of its service have to move, and whether their tasks wait for that.
+    fn volumes_of(&mut self, store: &Store, before: Option<&Service>, after: &Service) {
+        let spec = &after.spec;
+        let affinity = store.volume_affinity(spec);
+        let has_changed = before.is_some_and(|old| store.volume_affinity(&old.spec) != affinity);
+        if affinity == VolumeAffinity::None && !has_changed {
+            return;
+        }
+
+        let named = spec
+            .task
+            .container
+            .named_volumes()
+            .filter_map(|mount| store.volumes_named(&mount.source).next());
+        let nodes = store
+            .volumes_of_service(&spec.name)
+            .chain(named)
+            .map(|volume| volume.node);
+        if has_changed || after.pending_delete {
+            self.nodes.extend(nodes);
+        } else {
+            self.sources.extend(nodes);
+        }
+    }
+
+    fn volume(&mut self, store: &Store, volume: &Volume) {
+        self.capacity = true;
+        self.sources.insert(volume.node);
+        if volume.moving.is_some()
+            || volume.move_failure.is_some()
+            || is_drained(store, volume.node)
+        {
+            self.nodes.insert(volume.node);
+        }
+    }
+
     fn task(&mut self, store: &Store, before: Option<&Task>, after: &Task) {
+        if may_be_tied(store, after) {
+            self.sources
+                .extend(store.ties(after).volumes.iter().map(|volume| volume.node));
+        }
+
         let ended = after.status.state.is_terminal();
         let same = before.is_some_and(|old| {
             old.desired_state == after.desired_state

@@ -9,6 +9,7 @@ use shoal_proto::time::Timestamp;
 use super::moves;
 use crate::plan::SlotKey;
 use crate::slot::is_serving;
+use crate::store::Store;
 use crate::update::{self, SlotState};
 
 #[derive(Debug, Default)]
@@ -25,7 +26,12 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn of(service: &Service, states: &[SlotState<'_>], now: Timestamp) -> Self {
+    pub(super) fn of(
+        store: &Store,
+        service: &Service,
+        states: &[SlotState<'_>],
+        now: Timestamp,
+    ) -> Self {
         let config = update::config(service);
         let limit = usize::try_from(config.parallelism).ok();
         let mut budget = Self {
@@ -38,7 +44,7 @@ impl Budget {
             // A held update counts only where it has stopped a task already, or is about to.
             let is_away = config.order == UpdateOrder::StopFirst || !state.is_serving();
             let counts = is_advancing || update::is_running(service) && is_away;
-            match moves::stalls_at(state.tasks) {
+            match moves::stalls_at(store, state.tasks) {
                 Some(at) if at <= now => {
                     budget.stalled.insert(state.key);
                 }
@@ -70,6 +76,15 @@ impl Budget {
     /// Returns whether a slot may begin to move, and counts the slot if so.
     pub(super) fn grant_move(&mut self, key: SlotKey) -> bool {
         self.free_for_moves() > 0 && !self.stalled.contains(&key) && self.busy.insert(key)
+    }
+
+    pub(super) fn has_room_for(&self, slots: &BTreeSet<SlotKey>) -> bool {
+        let others = self
+            .busy
+            .union(&self.stalled)
+            .filter(|key| !slots.contains(key))
+            .count();
+        others == 0 || others + slots.len() <= self.limit
     }
 
     pub(super) fn free_for_moves(&self) -> usize {

@@ -21,7 +21,9 @@ use crate::drain::{self, is_lost};
 use crate::plan::{Due, SlotKey};
 use crate::restart::{crash_streak, is_arriving};
 use crate::slot::{Freshness, Origin, Source, fill, is_runnable, tasks_in};
+use crate::store::Store;
 use crate::update;
+use crate::volumes::moves::{awaits_move, stays_with_data};
 
 /// Time after which a drain replaces a new task that has ended before it could take over.
 const RETRY: Duration = Duration::from_secs(5);
@@ -55,7 +57,7 @@ pub(super) fn is_unplaced(task: &Task) -> bool {
 }
 
 /// Returns the time from which the move of a slot counts as stalled; `None` if the slot is not moving.
-pub(super) fn stalls_at(slot: &[Arc<Task>]) -> Option<Timestamp> {
+pub(super) fn stalls_at(store: &Store, slot: &[Arc<Task>]) -> Option<Timestamp> {
     let arriving = || {
         slot.iter()
             .find(|task| is_runnable(task) && is_arriving(task))
@@ -65,7 +67,7 @@ pub(super) fn stalls_at(slot: &[Arc<Task>]) -> Option<Timestamp> {
         None => arriving()?,
     };
     let has_failed = new.status.state.is_terminal() || new.restart.attempts > 0;
-    if has_failed || is_unplaced(new) {
+    if has_failed || is_unplaced(new) && !awaits_move(store, new) {
         return Some(Timestamp::ZERO);
     }
     Some(update::deadline(new))
@@ -127,10 +129,12 @@ pub(crate) fn tend(draft: &mut Draft<'_>, service: &Arc<Service>, slot: &[Arc<Ta
     let store = &draft.store;
     let is_over = |task: &Task| task.status.state.is_terminal() || is_lost(store, task, draft.now);
     let is_wanted = match reason {
-        MoveReason::Drain => old
-            .node_id
-            .and_then(|id| drain::of_node(store, id))
-            .is_some(),
+        MoveReason::Drain => {
+            old.node_id
+                .and_then(|id| drain::of_node(store, id))
+                .is_some()
+                && !stays_with_data(store, old)
+        }
         MoveReason::Rebalance { .. } => service.is_rebalancing() && !is_unplaced(new),
     };
     // After a change of the placement alone, the old task may still be up to date, and the new one is not.

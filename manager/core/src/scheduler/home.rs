@@ -14,6 +14,7 @@ use shoal_proto::object::Task;
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
 
+use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
 use super::{assign, explain, explain_to, place_beside, wake_for_image};
 use crate::draft::Draft;
@@ -97,9 +98,18 @@ pub(super) fn claims(
     task: &Arc<Task>,
 ) -> bool {
     let found = Destination::of(&draft.store, task);
-    let Some(home) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
+    let Some(mut home) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
         return false;
     };
+    match moving::judge(&draft.store, task, home.obstacle.as_ref(), draft.now) {
+        Some(Verdict::Wait(reason)) => {
+            explain_to(draft, task, &format!("waiting for {}: {reason}", home.data));
+            return true;
+        }
+        Some(Verdict::Return(obstacle)) => home.obstacle = obstacle,
+        None => {}
+    }
+
     let placed = match (&home.obstacle, cluster.index_of(home.node)) {
         (Some(reason), _) => Err(reason.to_string()),
         (None, None) => Err(Reason::NodeRemoved.to_string()),

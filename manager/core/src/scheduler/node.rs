@@ -375,13 +375,18 @@ impl Cluster {
         }
 
         candidate.taken_ports.extend_from_slice(&needs.host_ports);
-        if candidate.of_service == 0 {
+        candidate.active += 1;
+        let id = candidate.node.id;
+        self.count_for_service(index);
+        id
+    }
+
+    /// Counts a further task of the group's service on a node.
+    pub(super) fn count_for_service(&mut self, index: usize) {
+        if self.nodes[index].of_service == 0 {
             self.touched.push(index);
         }
-
-        candidate.of_service += 1;
-        candidate.active += 1;
-        candidate.node.id
+        self.nodes[index].of_service += 1;
     }
 }
 

@@ -32,7 +32,7 @@ impl Tree {
         Self::below(cluster, members, spread)
     }
 
-    fn below(cluster: &Cluster, members: Vec<usize>, spread: &[String]) -> Self {
+    pub(super) fn below(cluster: &Cluster, members: Vec<usize>, spread: &[String]) -> Self {
         let Some((descriptor, rest)) = spread.split_first() else {
             let entry = |index: usize| {
                 cluster

@@ -36,14 +36,20 @@ impl Store {
         if after.spec.availability != Availability::Drain {
             after.drain = None;
         } else if gets_time && after.drain.is_none() {
-            let deadline = self
-                .cluster()
-                .and_then(|cluster| cluster.spec.drain_deadline);
-            after.drain = Some(Drain {
-                since: now,
-                deadline: deadline.unwrap_or(Drain::DEFAULT_DEADLINE),
-                ..Drain::default()
-            });
+            after.drain = Some(self.new_drain(now));
+        }
+    }
+
+    /// Returns a drain with the deadline of the cluster.
+    pub(crate) fn new_drain(&self, now: Timestamp) -> Drain {
+        let deadline = self
+            .cluster()
+            .and_then(|cluster| cluster.spec.drain_deadline);
+        Drain {
+            since: now,
+            deadline: deadline.unwrap_or(Drain::DEFAULT_DEADLINE),
+            is_deadline_set: deadline.is_some() && self.allows(Feature::Volumes),
+            keeps_volumes: false,
         }
     }
 }

@@ -72,7 +72,7 @@ impl Reason {
         }
     }
 
-    pub(super) fn of_absence(store: &Store, id: NodeId) -> Option<Self> {
+    pub(crate) fn of_absence(store: &Store, id: NodeId) -> Option<Self> {
         match store.node(id).map(|node| node.status.state) {
             None => Some(Self::NodeRemoved),
             Some(NodeState::Down | NodeState::Disconnected) => Some(Self::NodeDown),
@@ -80,7 +80,7 @@ impl Reason {
         }
     }
 
-    pub(super) fn of_copy(volume: &Volume) -> Option<Self> {
+    pub(crate) fn of_copy(volume: &Volume) -> Option<Self> {
         match volume.standing {
             Standing::InDoubt => Some(Self::InDoubt),
             _ => volume.is_missing.then_some(Self::Missing),

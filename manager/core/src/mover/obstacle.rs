@@ -1,0 +1,213 @@
+//! Finds the target of a move, or the reason why the move is not possible.
+
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{Standing, Task, Volume};
+use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::volume::Storage;
+
+use crate::scheduler::{Arrival, Targets};
+use crate::slot::{is_alive, is_up_to_date};
+use crate::store::Store;
+use crate::volumes::moves::{Group, Member};
+
+/// Returns the tasks that the slots of a group will have on the target.
+pub(super) fn arrivals(store: &Store, group: &Group<'_>) -> Vec<Arrival> {
+    let members = group
+        .members
+        .iter()
+        .filter(|member| !member.service.pending_delete);
+    members.map(|member| arrival(store, member)).collect()
+}
+
+fn arrival(store: &Store, member: &Member<'_>) -> Arrival {
+    let service = member.service;
+    // A job finishes its tasks before the move, and its later ones can wait for room.
+    let leading = member.leading().filter(|_| !service.spec.mode.is_job());
+    let task = match leading {
+        Some(task) if !is_up_to_date(store, task, service) => Arc::clone(task),
+        _ => Arc::new(Task {
+            service_id: service.id,
+            service_name: service.spec.name.as_str().into(),
+            spec: Arc::clone(&service.spec.task),
+            spec_version: service.spec_version,
+            ..leading.map(|task| Task::clone(task)).unwrap_or_default()
+        }),
+    };
+    Arrival {
+        task,
+        is_idle: leading.is_none(),
+    }
+}
+
+/// Fails if a group can move to no node at all. With `is_drain`, the tasks of replicated services that do not follow
+/// the volumes are no obstacle, because they leave by themselves.
+pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> Result<(), String> {
+    check_release(store, group.node)?;
+    for volume in &group.volumes {
+        check_volume(volume)?;
+    }
+    for member in &group.members {
+        check_member(member)?;
+    }
+
+    for task in group.outsiders.iter().filter(|task| is_alive(task)) {
+        let name = &task.service_name;
+        if task.slot().node().is_some() {
+            return Err(format!(
+                "the global service {name} also uses the data: remove its mount first"
+            ));
+        }
+        if !is_drain {
+            return Err(format!(
+                "{name} also uses the data, and does not follow volumes: stop that service first"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_release(store: &Store, node: NodeId) -> Result<(), String> {
+    if store.knows_volumes_of(node) {
+        return Ok(());
+    }
+    Err(format!(
+        "{} runs an older release: upgrade that node",
+        store.node_name(node)
+    ))
+}
+
+fn check_volume(volume: &Volume) -> Result<(), String> {
+    let predicate = if volume.is_of_plugin {
+        "belongs to a plugin: move its data with the plugin's tools"
+    } else if volume.storage != Storage::Folder {
+        "has options that name its storage: move that storage yourself"
+    } else if volume.is_missing || volume.standing == Standing::InDoubt {
+        "has no copy that is known to be current: see `shoal volume ls --cluster`"
+    } else if !volume.is_confirmed() {
+        "was not confirmed by its node yet"
+    } else {
+        return Ok(());
+    };
+    Err(format!("{} {predicate}", volume.name))
+}
+
+fn check_member(member: &Member<'_>) -> Result<(), String> {
+    let spec = &member.service.spec;
+    let task = member.leading().map_or(&spec.task, |task| &task.spec);
+    let predicate = if member.affinity == VolumeAffinity::Required {
+        "has the volume affinity required: change it to follow"
+    } else if task
+        .container
+        .named_volumes()
+        .any(|mount| mount.source.contains(".Node."))
+    {
+        "names a volume after its node: give the mount a fixed name"
+    } else {
+        return Ok(());
+    };
+    Err(format!("{} {predicate}", spec.name))
+}
+
+/// Returns whether a slot of the group is about to start elsewhere without its data.
+pub(super) fn is_being_left(store: &Store, group: &Group<'_>) -> bool {
+    let keys = group.members.iter().map(|member| member.key);
+    keys.flat_map(|key| store.tasks_of_slot(key.service, key.slot.number()))
+        .filter(|task| is_alive(task) && task.running_since.is_zero())
+        .any(|task| task.data_left_on.is_some() && task.node_id != Some(group.node))
+}
+
+pub(super) fn is_responsive(store: &Store, node: NodeId) -> bool {
+    store
+        .node(node)
+        .is_some_and(|node| node.status.is_responsive())
+}
+
+fn takes_tasks(store: &Store, id: NodeId) -> bool {
+    is_responsive(store, id)
+        && store
+            .node(id)
+            .is_some_and(|node| node.spec.availability == Availability::Active)
+}
+
+/// Fails if a node cannot take the volumes of a group, whatever its tasks need.
+fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String> {
+    check_release(store, to)?;
+    let node = store.node_name(to);
+    if store.has_disk_pressure(to) {
+        return Err(format!(
+            "the disk of {node} is almost full: make room there"
+        ));
+    }
+
+    for volume in &group.volumes {
+        let name = &volume.name;
+        let is_used = |other: &Arc<Volume>| {
+            other.standing != Standing::Blank
+                || store.tasks_of_volume(other).any(|task| is_alive(task))
+        };
+        if !store.has_place_for(name, to)
+            || store.volume_at(name, to).is_some_and(is_used)
+            || volume
+                .copies
+                .iter()
+                .any(|copy| copy.node == to && !copy.is_source)
+        {
+            return Err(format!(
+                "{node} has another volume named {name}: remove it there if its data is not needed"
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_target(
+    store: &Store,
+    targets: &mut Targets<'_>,
+    group: &Group<'_>,
+    to: NodeId,
+) -> Result<(), String> {
+    if !takes_tasks(store, to) {
+        return Err(format!("{} is not ready and active", store.node_name(to)));
+    }
+    check_disk(store, group, to)?;
+    targets
+        .choose(&arrivals(store, group), &[to], &[])
+        .map(drop)
+}
+
+/// Returns the node to which a drain or a constraint takes a group.
+pub(super) fn find_target(
+    store: &Store,
+    targets: &mut Targets<'_>,
+    group: &Group<'_>,
+    is_drain: bool,
+) -> Result<NodeId, String> {
+    check_source(store, group, is_drain)?;
+    if group.affinity() == VolumeAffinity::Preferred
+        && group.volumes.iter().any(|volume| volume.is_left())
+    {
+        return Err(
+            "a task has gone on without the data: see `shoal volume ls --cluster`".to_owned(),
+        );
+    }
+
+    let others = store
+        .nodes()
+        .map(|node| node.id)
+        .filter(|id| *id != group.node && takes_tasks(store, *id));
+    let (able, unable): (Vec<_>, Vec<_>) =
+        others.partition(|id| check_disk(store, group, *id).is_ok());
+    let arrivals = arrivals(store, group);
+    let tried = group.setback().map_or(&[][..], |failure| &failure.targets);
+    let found = targets.choose(&arrivals, &able, tried);
+    // The obstacle of a node that would fit the tasks tells the user most.
+    if found.is_err() {
+        let fitting = targets.choose(&arrivals, &unable, &[]).ok();
+        if let Some(node) = fitting.or(unable.first().copied().filter(|_| able.is_empty())) {
+            check_disk(store, group, node)?;
+        }
+    }
+    found
+}

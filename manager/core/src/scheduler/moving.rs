@@ -1,0 +1,91 @@
+//! Decides whether a task may return to volumes that are moving, or have to.
+
+use std::sync::Arc;
+
+use shoal_proto::object::{MovePhase, MoveProgress, Task, Usage, Volume};
+use shoal_proto::time::Timestamp;
+
+use crate::constraint::all_match;
+use crate::slot::outgoing;
+use crate::store::Store;
+use crate::volumes::Reason;
+use crate::volumes::moves::{
+    describe, holds_tasks, is_drained, is_time_up, keeps_volumes, may_be_tied, setback,
+};
+
+pub(super) enum Verdict {
+    /// The task waits for this reason, whatever its affinity is.
+    Wait(String),
+    /// The drain and the constraints do not keep the task from its volumes, but another obstacle may.
+    Return(Option<Reason>),
+}
+
+/// Returns `None` if moves have no say in the placement of a task. `obstacle` keeps it from its volumes.
+pub(super) fn judge(
+    store: &Store,
+    task: &Task,
+    obstacle: Option<&Reason>,
+    now: Timestamp,
+) -> Option<Verdict> {
+    let service = store
+        .service(task.service_id)
+        .filter(|_| may_be_tied(store, task))?;
+    let ties = store.ties(task);
+    let volumes = &ties.volumes[..];
+    if let Some(volume) = volumes
+        .iter()
+        .find(|volume| is_closing(volume, service.spec.mode.is_job()))
+    {
+        return Some(Verdict::Wait(describe(store, volume)));
+    }
+
+    let first = volumes.first()?;
+    let node = store.node(first.node)?;
+    let obstacle = obstacle?;
+    let has_to_move = match obstacle {
+        Reason::NodeDrained => true,
+        Reason::Constraints => !all_match(&service.spec.task.placement.constraints, node),
+        _ => false,
+    };
+    if !has_to_move || !holds_tasks(store, volumes, ties.affinity) {
+        return None;
+    }
+    if keeps_volumes(store, node.id) {
+        return Some(Verdict::Wait(
+            "the node is drained, and keeps its volumes; make the node active".to_owned(),
+        ));
+    }
+
+    let other = Reason::of_absence(store, node.id)
+        .or_else(|| volumes.iter().find_map(|volume| Reason::of_copy(volume)));
+    // A failed move must not leave the tasks down that it has stopped.
+    let is_allowed = all_match(&task.spec.placement.constraints, node)
+        || setback(first).is_some_and(|last| last.stops > 0);
+    if other.is_some() || is_allowed && may_return(store, task, volumes, now) {
+        return Some(Verdict::Return(other));
+    }
+    Some(Verdict::Wait(format!(
+        "{obstacle}, and {}",
+        describe(store, first)
+    )))
+}
+
+/// A move waits for running jobs, so new ones have to wait earlier than other tasks.
+fn is_closing(volume: &Volume, is_job: bool) -> bool {
+    volume.moving.as_ref().is_some_and(|moving| {
+        moving.phase > MovePhase::Copying || is_job && moving.progress > MoveProgress::Begun
+    })
+}
+
+/// A drained node keeps services running whose data is still there, but starts none that were stopped.
+fn may_return(store: &Store, task: &Task, volumes: &[&Arc<Volume>], now: Timestamp) -> bool {
+    let node = volumes[0].node;
+    let mut users = volumes
+        .iter()
+        .flat_map(|volume| store.slots_of_volume(volume));
+    let was_to_leave = task.by_move.is_some() && outgoing(store, task).is_some();
+    !was_to_leave
+        && !is_time_up(store, node, now)
+        && volumes.iter().all(|volume| volume.node == node)
+        && (!is_drained(store, node) || users.any(|(_, user)| user.usage == Usage::Using))
+}

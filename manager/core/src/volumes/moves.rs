@@ -1,0 +1,124 @@
+//! Tells the other planners which tasks leave their node only together with their volumes. `mover` plans these moves.
+
+mod group;
+
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{
+    MoveCause, MoveFailure, MovePhase, MoveProgress, Standing, Task, Volume,
+};
+use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::time::Timestamp;
+
+pub(crate) use self::group::{Group, Member, Unplaced};
+use super::Reason;
+use crate::store::Store;
+
+/// Number of failed moves after which the affinity `Preferred` goes on without the data.
+const ATTEMPTS: usize = 3;
+
+/// Returns whether a drain or a constraint has to leave a task with its volumes.
+pub(crate) fn stays_with_data(store: &Store, task: &Task) -> bool {
+    if !may_be_tied(store, task) {
+        return false;
+    }
+    let ties = store.ties(task);
+    holds_tasks(store, &ties.volumes, ties.affinity)
+}
+
+pub(crate) fn may_be_tied(store: &Store, task: &Task) -> bool {
+    task.spec.container.named_volumes().next().is_some() && store.allows(Feature::Volumes)
+}
+
+/// Returns whether tasks with this affinity wait for the move of these volumes.
+pub(crate) fn holds_tasks(
+    store: &Store,
+    volumes: &[&Arc<Volume>],
+    affinity: VolumeAffinity,
+) -> bool {
+    let Some(first) = volumes
+        .iter()
+        .find(|volume| volume.standing != Standing::Blank)
+    else {
+        return false;
+    };
+    match affinity {
+        _ if keeps_volumes(store, first.node) => true,
+        VolumeAffinity::Follow => true,
+        VolumeAffinity::Preferred => volumes.iter().all(|volume| may_still_move(store, volume)),
+        VolumeAffinity::None | VolumeAffinity::Required => false,
+    }
+}
+
+fn may_still_move(store: &Store, volume: &Volume) -> bool {
+    match setback(volume) {
+        _ if volume.moving.is_some() => true,
+        Some(failure) => (1..ATTEMPTS).contains(&failure.targets.len()),
+        None => Reason::of_absence(store, volume.node).is_none(),
+    }
+}
+
+/// Returns the failure of a move that a drain or a constraint still asks for.
+pub(crate) fn setback(volume: &Volume) -> Option<&MoveFailure> {
+    volume
+        .move_failure
+        .as_ref()
+        .filter(|failure| failure.cause != MoveCause::User)
+}
+
+pub(crate) fn is_drained(store: &Store, node: NodeId) -> bool {
+    store
+        .node(node)
+        .is_some_and(|node| node.spec.availability == Availability::Drain)
+}
+
+pub(crate) fn keeps_volumes(store: &Store, node: NodeId) -> bool {
+    store
+        .node(node)
+        .and_then(|node| node.drain)
+        .is_some_and(|drain| drain.keeps_volumes)
+}
+
+/// Returns whether a user wants even those tasks off a drained node whose volumes are still there.
+pub(crate) fn is_time_up(store: &Store, node: NodeId, now: Timestamp) -> bool {
+    let drain = store.node(node).and_then(|node| node.drain);
+    drain.is_some_and(|drain| drain.keeps_volumes || drain.is_deadline_set && drain.end() <= now)
+}
+
+/// Returns whether a task has no node yet, and one of its volumes is moving.
+pub(crate) fn awaits_move(store: &Store, task: &Task) -> bool {
+    task.node_id.is_none()
+        && may_be_tied(store, task)
+        && store
+            .ties(task)
+            .volumes
+            .iter()
+            .any(|volume| volume.moving.is_some())
+}
+
+/// Returns a sentence about the move of a volume that has to leave its node.
+pub(crate) fn describe(store: &Store, volume: &Volume) -> String {
+    let name = &volume.name;
+    let Some(moving) = &volume.moving else {
+        return match setback(volume) {
+            None => format!("the volume {name} waits for its turn to move"),
+            Some(failure) if failure.targets.is_empty() => {
+                format!("the volume {name} cannot move: {}", failure.reason)
+            }
+            Some(failure) => format!(
+                "the move of the volume {name} has failed, and will be tried again: {}",
+                failure.reason
+            ),
+        };
+    };
+
+    let to = store.node_name(moving.to);
+    if moving.phase == MovePhase::Copying && moving.progress == MoveProgress::CaughtUp {
+        return format!(
+            "the volume {name} is copied to {to}, and waits for other volumes, jobs or updates"
+        );
+    }
+    format!("the volume {name} is moving to {to}")
+}
