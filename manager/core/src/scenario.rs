@@ -11,6 +11,7 @@ mod interruptions;
 mod job;
 mod known_volumes;
 mod listening;
+mod moves;
 mod named;
 mod network;
 mod node;

@@ -1,5 +1,7 @@
 //! A small cluster for tests: a store, the planner of a leader, and simulated agents.
 
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +22,7 @@ use shoal_proto::spec::{
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+pub(crate) use self::volumes::{Disks, Link};
 use crate::change::Change;
 use crate::control::{Context, initial_networks, plan_request};
 use crate::reconcile::{Dirty, Planner, plan_all};
@@ -65,6 +68,8 @@ pub(crate) struct World {
     pub(crate) fates: BTreeMap<String, Fate>,
     /// Whether the agents ignore requests to stop containers.
     pub(crate) stubborn: bool,
+    /// `None` if the agents ignore volumes.
+    pub(crate) disks: Option<Disks>,
 }
 
 impl World {
@@ -88,6 +93,7 @@ impl World {
             now: Timestamp::from_seconds(1_000_000),
             fates: BTreeMap::new(),
             stubborn: false,
+            disks: None,
         };
         let cluster = Cluster {
             id: ClusterId::from_bits(1),
@@ -388,6 +394,11 @@ impl World {
             .collect();
         let mut reports = Vec::new();
         for node in live {
+            if let Some(disks) = &mut self.disks {
+                let report = disks.step(&self.store, node);
+                self.request(ControlRequest::ReportVolumes { node, report })
+                    .expect("reported");
+            }
             for task in self.store.tasks_of_node(node) {
                 if let Some(state) = self.outcome(task) {
                     let mut status = status(state, self.now);
@@ -424,9 +435,15 @@ impl World {
             return (!self.stubborn).then_some(TaskState::Shutdown);
         }
 
+        let node = task.node_id?;
+        let lacks_volume = self
+            .disks
+            .as_ref()
+            .is_some_and(|disks| !disks.allow(&self.store, task, node));
         let next = match (self.fate(task), task.desired_state) {
             (Fate::Rejected | Fate::NoImage, _) => TaskState::Rejected,
             (Fate::Hangs, _) => TaskState::Preparing,
+            _ if lacks_volume => TaskState::Preparing,
             (_, TaskState::Ready) => TaskState::Ready,
             (Fate::Runs, _) => TaskState::Running,
             (Fate::EndsUnseen(end), _) => end,

@@ -190,6 +190,10 @@ impl Mover<'_, '_> {
     /// Stops the tasks when the target has caught up. A further volume or image takes another attempt first.
     fn copy(&mut self, group: &Group<'_>, moving: &VolumeMove) {
         let store = self.store;
+        if !group.volumes.iter().all(|volume| volume.is_confirmed()) {
+            return;
+        }
+
         let is_due = has_reached(group, moving, &MoveProgress::CaughtUp)
             && is_responsive(store, group.node)
             && is_responsive(store, moving.to)

@@ -46,7 +46,7 @@ fn arrival(store: &Store, member: &Member<'_>) -> Arrival {
 pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> Result<(), String> {
     check_release(store, group.node)?;
     for volume in &group.volumes {
-        check_volume(volume)?;
+        check_volume(volume, group.moving().is_some())?;
     }
     for member in &group.members {
         check_member(member)?;
@@ -78,14 +78,15 @@ fn check_release(store: &Store, node: NodeId) -> Result<(), String> {
     ))
 }
 
-fn check_volume(volume: &Volume) -> Result<(), String> {
+/// With `is_moving`, the group can wait for a volume that one of its services is just creating.
+fn check_volume(volume: &Volume, is_moving: bool) -> Result<(), String> {
     let predicate = if volume.is_of_plugin {
         "belongs to a plugin: move its data with the plugin's tools"
     } else if volume.storage != Storage::Folder {
         "has options that name its storage: move that storage yourself"
     } else if volume.is_missing || volume.standing == Standing::InDoubt {
         "has no copy that is known to be current: see `shoal volume ls --cluster`"
-    } else if !volume.is_confirmed() {
+    } else if !volume.is_confirmed() && !(is_moving && volume.standing == Standing::Blank) {
         "was not confirmed by its node yet"
     } else {
         return Ok(());
