@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
+use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
@@ -13,6 +13,9 @@ use crate::error::{Context, Error};
 use crate::message::Request;
 
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
+/// Each piece of a block has its own hash. A busy database soon changes a page in most blocks, but few pages in all.
+pub(crate) const PIECE_BYTES: usize = 8 << 10;
+pub(crate) const HASH_BYTES: usize = 16;
 /// Size of the smallest hole.
 pub(crate) const PAGE_BYTES: usize = 4 << 10;
 pub(crate) static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
@@ -23,7 +26,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 /// GMAC as a universal hash. Tasks are down while the last pass hashes, and SHA-256 takes up to ten times as long.
 ///
-/// Each pass has a random key, and the writers of the files see neither the key nor a hash. Two different blocks
+/// Each pass has a random key, and the writers of the files see neither the key nor a hash. Two different pieces
 /// therefore collide with a chance below 2^-115. Nothing is encrypted or authenticated, so the nonce may repeat.
 pub(crate) struct BlockHash(LessSafeKey);
 
@@ -38,11 +41,17 @@ impl BlockHash {
         Ok(Self(LessSafeKey::new(UnboundKey::new(&AES_128_GCM, key)?)))
     }
 
-    pub(crate) fn of(&self, block: &[u8]) -> Result<Tag, Error> {
-        let nonce = Nonce::assume_unique_for_key([0; 12]);
-        Ok(self
-            .0
-            .seal_in_place_separate_tag(nonce, Aad::from(block), &mut [])?)
+    /// Returns the hashes of the block's pieces, one after the other.
+    pub(crate) fn of(&self, block: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut hashes = Vec::with_capacity(BLOCK_BYTES / PIECE_BYTES * HASH_BYTES);
+        for piece in block.chunks(PIECE_BYTES) {
+            let nonce = Nonce::assume_unique_for_key([0; 12]);
+            let hash = self
+                .0
+                .seal_in_place_separate_tag(nonce, Aad::from(piece), &mut [])?;
+            hashes.extend_from_slice(hash.as_ref());
+        }
+        Ok(hashes)
     }
 }
 

@@ -129,7 +129,7 @@ pub(crate) async fn run<T: Send + 'static>(
     match worker.await {
         Ok(Err(error)) if error.is_consequence() => {
             control.check()?;
-            Err(failure.map_or(error, Error::Connection))
+            Err(failure.map_or_else(closed, Error::Connection))
         }
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

@@ -3,7 +3,7 @@
 //! One side calls [`send()`], and the other [`receive()`]. Each pass takes a stream of its own:
 //! 1. The sender lists its files. The receiver compares that list with its folder, and checks its space.
 //! 2. The receiver asks for each file that may differ, with the hashes of the blocks that it has. The sender
-//!    answers with the other blocks. No request waits for an answer.
+//!    answers with the bytes that differ. No request waits for an answer.
 //! 3. The receiver flushes its disk. In the last pass, both sides list their files again, and compare digests.
 //!
 //! ## Design notes

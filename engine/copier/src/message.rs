@@ -29,9 +29,10 @@ pub enum Body {
     End(()),
     #[prost(message, tag = "5")]
     Request(Request),
-    /// The hash of a block of the receiver. Offsets rise, and blocks of zeros are left out.
+    /// The hashes of a block of the receiver. Offsets rise, and blocks of zeros are left out.
     #[prost(message, tag = "6")]
     Have(Block),
+    /// A block, or a part of one.
     #[prost(message, tag = "7")]
     Data(Block),
     /// So many bytes need no change. This serves only to show progress.

@@ -166,7 +166,7 @@ fn request_files(
                 drop_cached(&file, 0, 0);
             }
             read_blocks(&file, &request, control, |offset, block| {
-                let bytes = Bytes::copy_from_slice(hash.of(block)?.as_ref());
+                let bytes = Bytes::from(hash.of(block)?);
                 outbox.put(Body::Have(Block { offset, bytes }))
             })?;
         }

@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 use shoal_engine_sys::fs::sync_filesystem;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::blocks::{BlockHash, read_blocks};
+use crate::blocks::{BlockHash, HASH_BYTES, PIECE_BYTES, read_blocks};
 use crate::connection::{self, Inbox, Outbox};
 use crate::control::{Control, Pass};
 use crate::error::{Context, Error, UNEXPECTED};
@@ -130,14 +130,12 @@ impl Sender<'_> {
         read_blocks(&file, request, self.control, |offset, block| {
             while let Some(theirs) = next.take_if(|theirs| theirs.offset <= offset) {
                 next = self.take_hash()?;
-                if theirs.offset < offset {
-                    self.outbox.put(Body::Clear(theirs.offset))?;
-                } else if theirs.bytes == hash.of(block)?.as_ref() {
-                    return self.outbox.put(Body::Equal(block.len() as u32));
+                if theirs.offset == offset {
+                    return self.send_differences(block, &hash.of(block)?, &theirs);
                 }
+                self.outbox.put(Body::Clear(theirs.offset))?;
             }
-            let bytes = Bytes::copy_from_slice(block);
-            self.outbox.put(Body::Data(Block { offset, bytes }))
+            self.send_data(offset, block)
         })?;
         while let Some(theirs) = next {
             self.outbox.put(Body::Clear(theirs.offset))?;
@@ -146,6 +144,34 @@ impl Sender<'_> {
 
         let stamp = Inode::Open(file.as_fd()).stamp().cannot("read", path)?;
         self.outbox.put(Body::Read(stamp))
+    }
+
+    fn send_differences(
+        &mut self,
+        block: &[u8],
+        hashes: &[u8],
+        theirs: &Block,
+    ) -> Result<(), Error> {
+        let mut their_hashes = theirs.bytes.chunks(HASH_BYTES);
+        let is_equal = |hash| Some(hash) == their_hashes.next();
+        let matches = Vec::from_iter(hashes.chunks(HASH_BYTES).map(is_equal));
+
+        let mut start = 0;
+        for run in matches.chunk_by(PartialEq::eq) {
+            let end = block.len().min(start + run.len() * PIECE_BYTES);
+            if run[0] {
+                self.outbox.put(Body::Equal((end - start) as u32))?;
+            } else {
+                self.send_data(theirs.offset + start as u64, &block[start..end])?;
+            }
+            start = end;
+        }
+        Ok(())
+    }
+
+    fn send_data(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
+        let bytes = Bytes::copy_from_slice(bytes);
+        self.outbox.put(Body::Data(Block { offset, bytes }))
     }
 
     /// A store into a dirty mapped page changes no stamp. So a flush must come between the taking of a stamp and

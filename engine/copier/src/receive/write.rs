@@ -175,17 +175,12 @@ impl<'a> Writer<'a> {
 
     /// Returns the stamp of the file that the sender has read. `None` if it is gone; the next pass removes its copy.
     fn take_blocks(&mut self, entry: &Entry, copy: &mut Patch) -> Result<Option<Stamp>, Error> {
-        let room = |offset| {
-            entry
-                .metadata
-                .size
-                .saturating_sub(offset)
-                .min(BLOCK_BYTES as u64) as usize
-        };
+        let size = entry.metadata.size;
+        let room = |offset| size.saturating_sub(offset).min(BLOCK_BYTES as u64) as usize;
         let mut remaining_bytes = entry.allocated_bytes;
         let stamp = loop {
             let done_bytes = match self.inbox.take()? {
-                Body::Data(Block { offset, bytes }) if bytes.len() == room(offset) => {
+                Body::Data(Block { offset, bytes }) if bytes.len() <= room(offset) => {
                     self.disk.charge(bytes.len())?;
                     copy.write(offset, &bytes).cannot("write", &entry.path)?;
                     self.summary.sent_bytes += bytes.len() as u64;
@@ -236,7 +231,7 @@ impl Patch {
         })
     }
 
-    /// Writes a block. Its pages of zeros become holes.
+    /// Writes some bytes. Their pages of zeros become holes.
     fn write(&mut self, mut offset: u64, mut rest: &[u8]) -> io::Result<()> {
         self.is_written = true;
         while let Some(is_hole) = rest.chunks(PAGE_BYTES).next().map(is_zero) {

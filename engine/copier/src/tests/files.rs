@@ -69,16 +69,13 @@ fn as_root_a_refused_attribute_fails_the_first_pass() {
 }
 
 #[test]
-fn only_changed_blocks_travel() {
+fn only_changed_pieces_travel() {
     let pair = Pair::new("noise 1M >table; noise 64K >other");
     assert_eq!(pair.copy(Early).sent_bytes, 17 * BLOCK);
 
     pair.shell("noise 9 | put table 200000; echo end >>table");
     let summary = pair.copy(Last);
-    assert_eq!(
-        (summary.changed_entries, summary.sent_bytes),
-        (1, BLOCK + 4)
-    );
+    assert_eq!((summary.changed_entries, summary.sent_bytes), (1, 8192 + 4));
     let progress = pair.receiver.progress();
     assert!(summary.total_bytes > 17 * BLOCK);
     assert_eq!(
