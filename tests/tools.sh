@@ -146,6 +146,21 @@ need_etcd() {
   (cd "$folder" && apt-get download -qq etcd-server && dpkg-deb --extract etcd-server_*.deb .)
 }
 
+# Unpacks sshd, for the same reason.
+need_sshd() {
+  local libraries
+  SHOAL_OPENSSH=$(target_folder)/tools/openssh
+  export SHOAL_OPENSSH
+  if [ ! -x "$SHOAL_OPENSSH/usr/sbin/sshd" ]; then
+    say "unpacking sshd"
+    apt-get update -qq
+    mkdir -p "$SHOAL_OPENSSH"
+    (cd "$SHOAL_OPENSSH" && apt-get download -qq openssh-server && dpkg-deb --extract openssh-server_*.deb .)
+  fi
+  mapfile -t libraries < <(dependencies '^z?lib' openssh-server)
+  need openssh-client "${libraries[@]}"
+}
+
 need_live() {
   need_root "the live tests"
   need_hosts

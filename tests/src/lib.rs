@@ -8,6 +8,7 @@ pub mod follower;
 pub mod image;
 pub mod lab;
 pub mod mounts;
+pub mod postgres;
 pub mod registry;
 pub mod servers;
 pub mod software;

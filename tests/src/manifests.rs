@@ -234,6 +234,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-fuzz",
         &[
+            "shoal-copier",
             "shoal-kit",
             "shoal-compose",
             "shoal-image",

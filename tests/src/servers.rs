@@ -24,12 +24,12 @@ pub fn nginx() -> anyhow::Result<Vec<u8>> {
     root.finish()
 }
 
-/// Returns an archive with `postgres`, `initdb` and `psql`. Every user can write to its folder `/data`.
+/// Returns an archive with `postgres`, `initdb`, `psql` and `pgbench`. Every user can write to its folder `/data`.
 pub fn postgres() -> anyhow::Result<Vec<u8>> {
     let unpacked = unpacked()?;
     let version = run("ls", &[&format!("{unpacked}/usr/lib/postgresql")])?.ok()?;
     let mut root = Root::default();
-    for name in ["postgres", "initdb", "psql"] {
+    for name in ["postgres", "initdb", "psql", "pgbench"] {
         let path = format!("usr/lib/postgresql/{version}/bin/{name}");
         root.add_program(&format!("{unpacked}/{path}"), &path)?;
         entry(

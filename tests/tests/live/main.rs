@@ -28,6 +28,7 @@ mod copies;
 mod daemon;
 mod damaged;
 mod dashboard;
+mod database;
 mod debug;
 mod disk_pressure;
 mod doctor;

@@ -88,11 +88,11 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     ] {
         lab.ok("m1", line)?;
     }
-    let before = memory_mib(&lab, "VmRSS")?;
+    let before = memory_mib(&lab, "m1", "VmRSS")?;
     // The kernel then measures the peak anew.
     std::fs::write(format!("/proc/{}/clear_refs", lab.daemon("m1")?), "5")?;
     lab.ok("m1", &format!("pull -q {name}"))?;
-    let more = memory_mib(&lab, "VmHWM")? - before;
+    let more = memory_mib(&lab, "m1", "VmHWM")? - before;
     let what = "additional memory of the daemon, pull of 2 GB";
     println!("{what:<44} {more:>9.1} MiB");
     drop(registries);
@@ -101,8 +101,8 @@ pub(crate) fn measure() -> anyhow::Result<()> {
 }
 
 /// Returns a field of the daemon's `/proc/PID/status` in MiB.
-pub(crate) fn memory_mib(lab: &Lab, field: &str) -> anyhow::Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", lab.daemon("m1")?))?;
+pub(crate) fn memory_mib(lab: &Lab, host: &str, field: &str) -> anyhow::Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", lab.daemon(host)?))?;
     let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|line| line.split_whitespace().nth(1));
     Ok(kib

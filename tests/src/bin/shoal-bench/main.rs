@@ -2,8 +2,8 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [scale] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard] [scan]`. The default
-//! is to run all benchmarks.
+//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard] [scan] [volumes]`.
+//! The default is to run all benchmarks.
 
 mod agents;
 mod builds;
@@ -24,6 +24,7 @@ mod scan;
 mod spread;
 mod start;
 mod steps;
+mod volumes;
 
 use anyhow::Context;
 use shoal_tests::command::run;
@@ -31,7 +32,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 22] = [
+const GROUPS: [Group; 24] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -54,6 +55,8 @@ const GROUPS: [Group; 22] = [
     ("compose", compose::measure),
     ("dashboard", dashboard::measure),
     ("scan", scan::measure),
+    ("volumes-files", volumes::files),
+    ("volumes-database", volumes::database),
 ];
 
 /// The benchmarks whose comparisons the chart shows.

@@ -46,7 +46,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     }
     let found = shoal(&scan)?.ok()?.matches("CVE-").count();
     ensure!(found >= OPEN, "the scan has only {found} findings");
-    let peak_mib = memory_mib(&lab, "VmHWM")?;
+    let peak_mib = memory_mib(&lab, "m1", "VmHWM")?;
     lab.down()?;
 
     let listing = median(listing);
