@@ -105,7 +105,11 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
     match mark.object {
         None
         | Some(
-            ObjectKey::Task(_) | ObjectKey::Tag(_) | ObjectKey::KeptImage(_) | ObjectKey::Stack(_),
+            ObjectKey::Task(_)
+            | ObjectKey::Tag(_)
+            | ObjectKey::KeptImage(_)
+            | ObjectKey::Stack(_)
+            | ObjectKey::Volume(_),
         ) => Reply::Done,
         Some(ObjectKey::Service(id)) => Reply::Service(id, mark.warnings.clone()),
         Some(ObjectKey::Network(id)) => Reply::Network(id),
