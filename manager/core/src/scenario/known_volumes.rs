@@ -31,7 +31,8 @@ const fn node(number: u128) -> NodeId {
 
 /// Adds mounts such as `rows` or `rows:ro`.
 fn mounting(spec: ServiceSpec, sources: &[&str]) -> ServiceSpec {
-    let mounts = sources.iter().enumerate().map(|(index, source)| Mount {
+    let known = spec.task.container.mounts.len();
+    let mounts = (known..).zip(sources).map(|(index, source)| Mount {
         kind: MountKind::Volume,
         source: source.trim_end_matches(":ro").into(),
         target: format!("/{index}"),
