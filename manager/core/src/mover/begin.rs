@@ -11,7 +11,7 @@ use super::Mover;
 use super::obstacle::{arrivals, find_target, is_being_left, is_responsive};
 use crate::plan::Due;
 use crate::store::Store;
-use crate::volumes::moves::{Group, Member, is_time_up};
+use crate::volumes::moves::{Group, Member};
 
 /// Number of groups that a node sends at a time. A group for which a task waits does not queue.
 const PARALLEL: usize = 4;
@@ -136,7 +136,14 @@ impl Mover<'_, '_> {
         }
 
         let mut pause = PAUSE * (1 << failure.targets.len().checked_sub(1)?.min(6));
-        if failure.stops > 0 && !is_time_up(self.store, group.node, self.draft.now) {
+        // Tasks that could not return lose nothing by an early attempt.
+        let has_returned = group
+            .members
+            .iter()
+            .flat_map(Member::placed)
+            .next()
+            .is_some();
+        if failure.stops > 0 && has_returned {
             pause = pause.max(PAUSE_AFTER_STOP * 8u32.pow(failure.stops.min(4) - 1));
         }
         Some(failure.at.after(pause))

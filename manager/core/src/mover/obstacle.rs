@@ -86,7 +86,7 @@ fn check_volume(volume: &Volume, is_moving: bool) -> Result<(), String> {
         "has options that name its storage: move that storage yourself"
     } else if volume.is_missing || volume.standing == Standing::InDoubt {
         "has no copy that is known to be current: see `shoal volume ls --cluster`"
-    } else if !volume.is_confirmed() && !(is_moving && volume.standing == Standing::Blank) {
+    } else if !(volume.is_confirmed() || is_moving && volume.standing == Standing::Blank) {
         "was not confirmed by its node yet"
     } else {
         return Ok(());

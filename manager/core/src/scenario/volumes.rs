@@ -159,7 +159,8 @@ fn a_drain_a_constraint_or_a_removal_moves_a_slot_unless_its_data_is_required() 
     ] {
         let mut db = Database::new(None);
         event(&mut db.world, db.id);
-        assert_eq!(db.after(0), "n2, data on n1");
+        // These nodes never confirm the volume, so it cannot move along.
+        assert_eq!(db.after(60), "n2, data on n1");
 
         let mut db = Database::new(Some(VolumeAffinity::Required));
         event(&mut db.world, db.id);

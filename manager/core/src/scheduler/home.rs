@@ -16,7 +16,7 @@ use shoal_proto::time::Timestamp;
 
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
-use super::{assign, explain, explain_to, place_beside, wake_for_image};
+use super::{assign, explain, explain_to, needs_of, place_beside, wake_for_image};
 use crate::draft::Draft;
 use crate::plan::Due;
 use crate::slot::predecessor;
@@ -101,15 +101,23 @@ pub(super) fn claims(
     let Some(mut home) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
         return false;
     };
+    let mut unconstrained = None;
     match moving::judge(&draft.store, task, home.obstacle.as_ref(), draft.now) {
         Some(Verdict::Wait(reason)) => {
             explain_to(draft, task, &format!("waiting for {}: {reason}", home.data));
             return true;
         }
-        Some(Verdict::Return(obstacle)) => home.obstacle = obstacle,
+        Some(Verdict::Return(obstacle)) => {
+            home.obstacle = obstacle;
+            unconstrained = Some(Needs {
+                constraints: Some(Vec::new()),
+                ..needs_of(&draft.store, task)
+            });
+        }
         None => {}
     }
 
+    let needs = unconstrained.as_ref().unwrap_or(needs);
     let placed = match (&home.obstacle, cluster.index_of(home.node)) {
         (Some(reason), _) => Err(reason.to_string()),
         (None, None) => Err(Reason::NodeRemoved.to_string()),

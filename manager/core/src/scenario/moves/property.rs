@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::CopyState;
 
 use super::{Site, constrain, mounting, node};
+use crate::constraint::all_match;
 use crate::testing::{Link, image};
 
 #[derive(Debug, Clone, Copy)]
@@ -146,4 +147,9 @@ fn check(order: UpdateOrder, steps: &[(Event, u8, u8)]) {
         site.world.show(site.db)
     );
     assert_eq!(volume.moving, None);
+    let constraints = &site.world.service(site.db).spec.task.placement.constraints;
+    assert!(all_match(
+        constraints,
+        site.world.store.node(volume.node).unwrap()
+    ));
 }
