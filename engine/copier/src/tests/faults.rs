@@ -10,7 +10,16 @@ use crate::Pass::{Early, Last};
 use crate::{Error, receive, send};
 
 #[test]
-fn a_cut_at_any_byte_fails_the_pass_and_the_next_one_heals() {
+fn a_cut_fails_the_pass_and_the_next_one_heals() {
+    cut_after_every(13);
+}
+
+#[test]
+fn in_long_runs_a_cut_at_any_byte_heals() {
+    cut_after_every(1);
+}
+
+fn cut_after_every(bytes: usize) {
     let pair = Pair::new("echo new >file");
     let copy = pair.path("disk/to/file");
     let cut = |limits| {
@@ -20,7 +29,7 @@ fn a_cut_at_any_byte_fails_the_pass_and_the_next_one_heals() {
     pair.copy(Early);
 
     for side in 0..2 {
-        for limit in 0.. {
+        for limit in (0..).step_by(bytes) {
             let mut limits = [u64::MAX; 2];
             limits[side] = limit;
             let result = cut(limits).0;

@@ -29,7 +29,8 @@ const AGE: Duration = Duration::from_secs(62);
 const SSHD: &str = r#"cd "$2"
 printf 'root:*:0:0::/:/bin/sh\nsshd:*:999:999::/:/bin/false\n' >passwd
 mount --bind passwd /etc/passwd
-mount --bind /dev/null /etc/shadow
+echo 'root:*:::::::' >shadow
+mount --bind shadow /etc/shadow
 mount --bind "$1/usr/lib/openssh" /usr/lib/openssh
 mount -t tmpfs none /run
 mkdir -m 755 /run/sshd
