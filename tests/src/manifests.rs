@@ -197,6 +197,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-node",
             "shoal-engine",
             "shoal-engine-sys",
+            "shoal-copier",
         ],
     ),
     (

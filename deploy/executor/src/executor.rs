@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{Dependencies, Executor, LogItem, LogItems, LogLine, LogOptions};
+use shoal_agent::volumes::VolumeDisk;
 use shoal_engine::container::{self, OutputKind, TaskContainer};
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
@@ -15,6 +16,7 @@ use shoal_proto::spec::{Platform, ResourceAmount};
 use shoal_proto::time::Timestamp;
 use tokio::sync::{Mutex, mpsc, watch};
 
+use crate::storage::copies::EngineVolumes;
 use crate::task::{Shared, TaskController, stop_and_remove};
 
 /// The servers of the daemon that the cluster uses.
@@ -38,16 +40,18 @@ impl Servers {
 pub(crate) struct EngineExecutor {
     shared: Arc<Shared>,
     servers: Servers,
+    volumes: Arc<EngineVolumes>,
     /// Remembers a change of the disk pressure that comes between two waits.
     pressure: Mutex<watch::Receiver<Option<String>>>,
 }
 
 impl EngineExecutor {
-    pub(crate) fn new(shared: Shared, servers: Servers) -> Self {
+    pub(crate) fn new(shared: Shared, servers: Servers, volumes: EngineVolumes) -> Self {
         Self {
             pressure: shared.engine.disk_pressure().into(),
             shared: Arc::new(shared),
             servers,
+            volumes: Arc::new(volumes),
         }
     }
 
@@ -125,6 +129,10 @@ impl Executor for EngineExecutor {
 
     async fn apply_networks(&self, view: Arc<NetworkView>) -> Result<(), Failure> {
         self.shared.networks.set_view(view).await
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn VolumeDisk>> {
+        Some(self.volumes.clone())
     }
 
     fn controller(&self, task: Arc<Task>, dependencies: Dependencies) -> TaskController {

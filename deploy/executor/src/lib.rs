@@ -3,6 +3,7 @@
 //! Begin with [`start_agent`], which starts every loop of this crate.
 
 mod executor;
+mod image_port;
 mod images;
 mod lifecycle;
 mod network;

@@ -16,13 +16,15 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 
 use crate::executor::{EngineExecutor, Servers};
+use crate::image_port;
 use crate::images::copies::Copies;
-use crate::images::exchange;
 use crate::images::pulls::Pulls;
 use crate::network::Networks;
 use crate::network::attachments::Attachments;
 use crate::network::probes;
+use crate::storage::copies::{self, EngineVolumes};
 use crate::storage::disk::{DiskWatch, MinFree};
+use crate::storage::transfer::Transfers;
 use crate::task::{Shared, stop_and_remove};
 
 /// Starts an agent that runs its tasks on `engine`, and the loops around it. They end when `start.stop` is cancelled.
@@ -42,7 +44,17 @@ pub fn start_agent(
         networks: Arc::clone(&networks),
         pulls: Arc::clone(&pulls),
     };
-    let executor = Arc::new(EngineExecutor::new(shared, servers));
+    let transfers = Transfers::new(
+        engine.volumes().store(),
+        engine.options().remap.clone(),
+        start.tracker.clone(),
+    );
+    let volumes = EngineVolumes::new(
+        Arc::clone(&transfers),
+        Arc::clone(&start.identity),
+        Arc::clone(&pulls),
+    );
+    let executor = Arc::new(EngineExecutor::new(shared, servers, volumes));
     let (agent, handle) = Agent::new(start.options, executor);
     pulls.set_agent(handle.clone());
 
@@ -63,10 +75,11 @@ pub fn start_agent(
         let disk = DiskWatch::new(engine.clone(), pulls, min_free);
         tracker.spawn(stop.clone().run_until_cancelled_owned(disk.run()));
     }
-    tracker.spawn(exchange::run(
+    tracker.spawn(image_port::run(
         start.listen_ip,
         start.identity,
         engine.registry().clone(),
+        transfers,
         handle.clone(),
         stop.clone(),
     ));
@@ -114,7 +127,7 @@ async fn follow_labels(engine: Engine, agent: AgentHandle) {
     }
 }
 
-/// Removes the containers of all tasks, and the cluster's networks.
+/// Removes the containers of all tasks, and the cluster's networks. The cluster's volumes become plain ones.
 pub async fn remove_tasks(engine: &Engine) {
     engine.leave_cluster_networks().await;
     let tasks = engine.list_task_containers().into_iter();
@@ -128,6 +141,7 @@ pub async fn remove_tasks(engine: &Engine) {
         }
     });
     join_all(removals).await;
+    copies::release(&engine.volumes().store()).await;
     let nothing = ClusterNetworkState {
         node_id: NodeId::default(),
         data_path_addr: Ipv4Addr::UNSPECIFIED.into(),

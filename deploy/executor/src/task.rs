@@ -444,6 +444,11 @@ impl Controller for TaskController {
         self.ports.clone()
     }
 
+    fn volume_names(&self) -> Vec<String> {
+        let hostname = shoal_engine::options::host_name();
+        crate::storage::volumes::local_names(&self.values(&hostname))
+    }
+
     fn has_shared_volumes(&self) -> bool {
         self.has_shared_volumes
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use shoal_engine_sys::fs::{self, Directory};
 use shoal_model::{Volume, VolumeUsage};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyState, Mark};
+use tokio::time::Instant;
 
 use super::hidden::LIFETIME;
 use super::{Inner, Known, Progress, VolumeStore};

@@ -4,27 +4,16 @@
 //! the other node belongs to the cluster and keeps the image or has a task with it.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::registry::{PeerGuard, Registry};
-use shoal_kit::identity::NodeIdentity;
-use shoal_kit::tls::{Listener, ListenerOptions};
-use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::id::NodeId;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-
-/// Pause before the next attempt to open a port that another process uses.
-const PAUSE: Duration = Duration::from_secs(10);
-
-/// Maximum number of connections.
-const CONNECTIONS: usize = 256;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Interval at which a manager is asked again whether a connected node may load its images.
 const RECHECK: Duration = Duration::from_secs(5);
@@ -74,77 +63,20 @@ impl PeerGuard for Visitor {
     }
 }
 
-/// Serves the other nodes until `stop` is cancelled.
-pub(crate) async fn run(
-    addr: IpAddr,
-    identity: Arc<NodeIdentity>,
+/// Serves one connection of another node.
+pub(crate) async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    node: NodeId,
     registry: Registry,
     agent: AgentHandle,
-    stop: CancellationToken,
 ) {
-    let addr = SocketAddr::new(addr, IMAGE_PORT);
-    let Some(listener) = open(addr, &identity, &stop).await else {
-        return;
-    };
-    let tracker = TaskTracker::new();
-    let mut connections = listener.incoming(stop.clone());
-    while let Some(connection) = connections.next().await {
-        let Ok(stream) = connection else { continue };
-        // The handshake also succeeds for callers without a certificate.
-        let subject = stream.info().subject.clone();
-        let Some(subject) = subject.filter(|one| one.cluster_id == identity.cluster_id()) else {
-            continue;
-        };
-        let visitor = Arc::new(Visitor {
-            node: subject.node_id,
-            agent: agent.clone(),
-            allowed: Mutex::default(),
-        });
-        let serving = registry.clone();
-        let stop = stop.clone();
-        tracker.spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = visitor.until_refused() => {}
-                () = serving.serve_peer(stream, Arc::clone(&visitor) as Arc<dyn PeerGuard>) => {}
-            }
-        });
-    }
-    tracker.close();
-    tracker.wait().await;
-}
-
-/// Opens the port. Waits while another process uses it.
-async fn open(
-    addr: SocketAddr,
-    identity: &Arc<NodeIdentity>,
-    stop: &CancellationToken,
-) -> Option<Listener> {
-    let mut is_known = false;
-    loop {
-        let options = ListenerOptions {
-            max_connections: CONNECTIONS,
-            ..ListenerOptions::default()
-        };
-        match Listener::bind(addr, Arc::clone(identity), options) {
-            Ok(listener) => {
-                tracing::info!(%addr, "the exchange of images listens");
-                return Some(listener);
-            }
-            Err(error) if !is_known => {
-                tracing::warn!(
-                    %addr,
-                    %error,
-                    "this node cannot send images to other nodes: if the machine is still in a Docker \
-                     swarm, leave it, because overlay networks fail, too"
-                );
-                is_known = true;
-            }
-            Err(_) => {}
-        }
-        tokio::select! {
-            () = stop.cancelled() => return None,
-            () = tokio::time::sleep(PAUSE) => {}
-        }
+    let visitor = Arc::new(Visitor {
+        node,
+        agent,
+        allowed: Mutex::default(),
+    });
+    tokio::select! {
+        () = visitor.until_refused() => {}
+        () = registry.serve_peer(stream, Arc::clone(&visitor) as Arc<dyn PeerGuard>) => {}
     }
 }

@@ -2,8 +2,18 @@
 
 use shoal_engine::Engine;
 use shoal_proto::error::Failure;
-use shoal_proto::spec::is_on_own_disk;
+use shoal_proto::spec::{MountKind, is_on_own_disk};
 use shoal_proto::template::Values;
+
+/// Returns the names of the task's volumes of the driver `local`. An invalid template later fails the task.
+pub(crate) fn local_names(values: &Values<'_>) -> Vec<String> {
+    let mounts = values.task.spec.container.mounts.iter();
+    mounts
+        .filter(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
+        .filter(|mount| matches!(&*mount.volume_driver, "" | "local"))
+        .filter_map(|mount| values.expand(&mount.source).ok())
+        .collect()
+}
 
 /// Returns whether the volumes that look local in the task's spec are all on shared storage: they were created
 /// there beforehand, or their plugin has the scope `global`.

@@ -1,0 +1,83 @@
+//! The target's part of a pass.
+
+use shoal_agent::volumes::Pass;
+use shoal_copier::{Control, Target};
+use shoal_engine::volume::{Description, Progress, VolumeStore};
+use shoal_proto::error::Failure;
+use tokio_util::sync::CancellationToken;
+
+use super::greeting::{self, Answer, FORMAT, Request};
+use super::{Stream, Transfers, failure, kind_of_pass, unless_cancelled};
+
+impl Transfers {
+    /// Loads one pass into the hidden copy, and returns the number of bytes loaded.
+    pub(crate) async fn receive(
+        &self,
+        mut stream: impl Stream,
+        pass: &Pass,
+        cancel: &CancellationToken,
+    ) -> Result<u64, Failure> {
+        let description = unless_cancelled(cancel, self.ask(&mut stream, pass)).await?;
+        let control = Control::default();
+        let copying = copy(
+            stream,
+            self.store.clone(),
+            pass.clone(),
+            description,
+            control.clone(),
+        );
+        self.run(copying, &control, cancel.cancelled()).await
+    }
+
+    async fn ask(&self, stream: &mut impl Stream, pass: &Pass) -> Result<Description, Failure> {
+        let request = Request {
+            format: FORMAT,
+            mark: pass.mark,
+            attempt: pass.transfer.attempt,
+            is_last_pass: pass.transfer.is_last_pass,
+            id_map: self.id_map.clone(),
+        };
+        greeting::write(stream, &request).await?;
+        loop {
+            match greeting::read(stream).await? {
+                Answer::Wait => {}
+                Answer::Refused(refusal) => return Err(refusal),
+                Answer::Ready(description) => return Ok(description),
+            }
+        }
+    }
+}
+
+fn progress(control: &Control) -> Progress {
+    let progress = control.progress();
+    Progress {
+        done_bytes: progress.done_bytes,
+        total_bytes: progress.total_bytes,
+    }
+}
+
+/// Blocks before and after the copier's work.
+async fn copy(
+    stream: impl Stream,
+    store: VolumeStore,
+    pass: Pass,
+    description: Description,
+    control: Control,
+) -> Result<u64, Failure> {
+    let watched = control.clone();
+    let incoming = store.begin_receive(&pass.name, pass.mark, description, move || {
+        progress(&watched)
+    })?;
+    let target = Target {
+        folder: incoming.data.clone(),
+        state_folder: incoming.notes.clone(),
+        pass: kind_of_pass(pass.transfer.is_last_pass),
+    };
+
+    let received = shoal_copier::receive(stream, target, &control).await;
+    let summary = received.map_err(failure)?;
+    if pass.transfer.is_last_pass {
+        incoming.verified(pass.transfer.attempt)?;
+    }
+    Ok(summary.sent_bytes)
+}
