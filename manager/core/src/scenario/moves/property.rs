@@ -99,7 +99,7 @@ fn write(site: &mut Site, written: &mut BTreeMap<String, u64>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(ProptestConfig::default().cases / 8) })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(32) })]
 
     #[test]
     fn no_write_is_lost(
