@@ -26,6 +26,8 @@ pub struct VolumeRecord {
     /// Mark of the current copy.
     pub mark: Mark,
     pub duty: Duty,
+    /// Version of the store from which the node's reports count. A change causes a report, even if the duty stays.
+    pub ordered_in: u64,
     /// Images that the target of a move fetches before it reports `CaughtUp`; empty for other duties.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<NeededImage>,
@@ -51,6 +53,8 @@ pub enum Duty {
     Receive(Transfer),
     /// Another node has confirmed the current copy, so this node hides its own for a week.
     Retire,
+    /// The current copy may be lost, so this node's retired copy does not expire.
+    Keep,
     /// Another copy is current or may be. This one stays closed and untouched.
     Close,
 }
@@ -126,6 +130,28 @@ pub enum Storage {
     Mounted,
     /// NFS or the like, which ties no task to the node.
     Shared,
+}
+
+/// Positions among the first 64 of a task's `named_volumes`. Names would enlarge the status of every task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct MountSet(u64);
+
+impl MountSet {
+    pub const fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+
+    pub const fn contains(self, position: usize) -> bool {
+        self.0 & Self::bit(position) != 0
+    }
+
+    pub const fn insert(&mut self, position: usize) {
+        self.0 |= Self::bit(position);
+    }
+
+    const fn bit(position: usize) -> u64 {
+        if position < 64 { 1 << position } else { 0 }
+    }
 }
 
 /// The result of a node's part in a move. There is none while a pass runs, and [`CopyState::Verified`] ends the last.

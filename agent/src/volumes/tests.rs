@@ -120,6 +120,7 @@ fn namesake(id: Option<VolumeId>) -> CopyReport {
 
 pub(crate) fn record(epoch: u64, duty: Duty) -> VolumeRecord {
     VolumeRecord {
+        ordered_in: 0,
         name: "data".into(),
         mark: Mark { id: ID, epoch },
         duty,

@@ -168,7 +168,7 @@ const VOLUMES: Group<ClusterSpec> = Group {
         },
         Extension {
             label: VOLUME_BANDWIDTH,
-            help: "Highest rate at which a volume is copied to another node",
+            help: "Highest rate at which each node sends its moving volumes",
             flag: Flag::Text("RATE|none"),
             values: "a rate from 10kbit to 1000gbit such as 200mbit, or none",
             default: "none",

@@ -14,6 +14,7 @@ use crate::rollout::Move;
 use crate::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use crate::task_state::TaskState;
 use crate::time::Timestamp;
+use crate::volume::MountSet;
 
 /// The connection of a task to one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +71,9 @@ pub struct TaskStatus {
     /// for volumes that were created beforehand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_shared_volumes: bool,
+    /// The same finding for each volume, including the read-only ones.
+    #[serde(skip_serializing_if = "MountSet::is_empty")]
+    pub shared_mounts: MountSet,
 }
 
 /// Restart counters of a slot. Each task passes them to its replacement, so no leader has to

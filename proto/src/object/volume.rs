@@ -34,10 +34,15 @@ pub struct Volume {
     pub substitute: Option<Origin>,
     /// At most one entry for each slot, the newest last.
     pub users: Vec<VolumeUser>,
+    /// Version of the store since which the volume has had users that have not left. Only the store sets it.
+    pub used_since: u64,
     /// The stack that has used the volume and whose name and `_` begin its name; the longest of several. It keeps
     /// the volume from other deployers after the stack's removal.
     pub stack: Option<String>,
+    /// The visible copies on other nodes.
     pub copies: Vec<OtherCopy>,
+    /// The newest hidden copy that a move has left behind; `None` if it has expired.
+    pub retired: Option<OtherCopy>,
     /// `None` unless a move runs.
     pub moving: Option<VolumeMove>,
     /// `None` if there is no failure to tell.
@@ -124,7 +129,7 @@ pub enum Usage {
     Left,
 }
 
-/// A visible copy with the volume's id on another node.
+/// A whole copy with the volume's id on another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherCopy {
     pub node: NodeId,

@@ -46,7 +46,7 @@ pub struct ClusterSpec {
     /// `None` selects the default of the release that has created the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_volume_affinity: Option<super::VolumeAffinity>,
-    /// Limit for the copy of each volume; `None` if there is none.
+    /// Limit for all volumes that one node sends; `None` if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_bytes_per_second: Option<u64>,
     /// `None` if the operator has not chosen, which allows no devices and no privileges.

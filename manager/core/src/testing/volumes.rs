@@ -121,7 +121,7 @@ impl Disks {
             Duty::Send(transfer) if !transfer.is_last_pass => CopyState::Open,
             Duty::Send(_) | Duty::Close => CopyState::Closed,
             Duty::Retire => CopyState::Retired,
-            Duty::Hold { .. } | Duty::Receive(_) => copy.state,
+            Duty::Hold { .. } | Duty::Receive(_) | Duty::Keep => copy.state,
         };
     }
 

@@ -27,6 +27,7 @@ pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<Vol
         name: volume.name.clone(),
         mark: volume.mark(),
         duty,
+        ordered_in: volume.ordered_in,
         images: incoming
             .map(|moving| moving.images.clone())
             .unwrap_or_default(),

@@ -11,6 +11,7 @@ use shoal_proto::object::{
 };
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::MountSet;
 
 use crate::change::{Change, Object};
 
@@ -232,6 +233,9 @@ impl Restrict for TaskStatus {
         }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
+        }
+        if !Feature::Volumes.is_in(level) {
+            self.shared_mounts = MountSet::default();
         }
     }
 }
