@@ -9,7 +9,7 @@ use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
     cluster, jobs, join_tokens, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
-    users, why,
+    users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -49,6 +49,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(object_routes());
     routes.extend(task_routes());
     routes.extend(stack_routes());
+    routes.extend(cluster_volume_routes());
     routes.extend(advisory_routes());
     routes.extend(build_routes());
     routes.extend(refused::routes());
@@ -64,6 +65,18 @@ fn stack_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/stacks/{id}/deploy", ChangeStack => stacks::deploy),
         route!(POST "/shoal/v1/stacks/{id}/rollback", ChangeStack => stacks::roll_back),
         route!(GET "/shoal/v1/stacks/{id}/history", Read => stacks::history),
+    ]
+}
+
+fn cluster_volume_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/volumes", Read => cluster_volumes::list),
+        route!(GET "/shoal/v1/volumes/{name}", Read => cluster_volumes::inspect),
+        route!(POST "/shoal/v1/volumes/{name}/move", ChangeVolume => cluster_volumes::begin_move),
+        route!(POST "/shoal/v1/volumes/{name}/cancel", ChangeVolume => cluster_volumes::cancel_move),
+        route!(POST "/shoal/v1/volumes/{name}/use", ChangeVolume => cluster_volumes::choose),
+        route!(POST "/shoal/v1/volumes/{name}/forget", ChangeVolume => cluster_volumes::forget),
+        route!(GET "/shoal/v1/nodes/{id}/volumes", Read => cluster_volumes::of_node),
     ]
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod summary;
 pub(crate) mod task_events;
 pub(crate) mod tasks;
 pub(crate) mod users;
+pub(crate) mod volumes;
 pub(crate) mod why;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
 use shoal_manager_core::incident::{Fact, Incident, incidents};
 use shoal_node::control::NodeControl;
-use shoal_proto::object::{Node, Task};
+use shoal_proto::object::{Node, Task, Volume};
 use tokio::sync::Notify;
 
 use crate::tasks::volume_names;
@@ -71,6 +71,11 @@ fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
         Incident::Updated(object, facts) => ("update", object, facts),
         Incident::Removed(object) => ("remove", object, Vec::new()),
         Incident::DataLeft(task) => return data_left(task),
+        Incident::VolumeMoveStarted(volume) => return Some(of_volume("move-start", volume, None)),
+        Incident::VolumeMoved(volume) => return Some(of_volume("move", volume, None)),
+        Incident::VolumeMoveFailed(volume, reason) => {
+            return Some(of_volume("move-fail", volume, Some(reason)));
+        }
         _ => return None,
     };
     let (kind, id, name) = match object {
@@ -122,6 +127,25 @@ fn data_left(task: &Task) -> Option<ClusterEvent> {
         id: task.service_id.to_string(),
         attributes,
     })
+}
+
+/// The id is the name, as in Docker's events of volumes.
+fn of_volume(action: &'static str, volume: &Volume, error: Option<&str>) -> ClusterEvent {
+    let mut attributes = name_only(&volume.name);
+    attributes.insert("node".to_owned(), volume.node_name.to_string());
+    attributes.extend(
+        volume
+            .moving
+            .as_ref()
+            .map(|moving| ("target.id".to_owned(), moving.to.to_string())),
+    );
+    attributes.extend(error.map(|text| ("error".to_owned(), text.to_owned())));
+    ClusterEvent {
+        kind: "volume",
+        action,
+        id: volume.name.clone(),
+        attributes,
+    }
 }
 
 fn name_only(name: &str) -> Attributes {

@@ -14,3 +14,4 @@ pub mod signatures;
 pub mod tags;
 pub mod tasks;
 pub mod usage;
+pub mod volumes;

@@ -26,6 +26,7 @@ pub(crate) enum Action {
     ChangeNetwork,
     ChangeSecret,
     ChangeConfig,
+    ChangeVolume,
     /// Reaches the processes, files or ports of the task.
     EnterTask,
     /// Needs the right of [`Self::EnterTask`] but enters nothing, such as a new size of an exec's terminal.
@@ -61,6 +62,7 @@ impl Action {
             | Self::ChangeNetwork
             | Self::ChangeSecret
             | Self::ChangeConfig
+            | Self::ChangeVolume
             | Self::EnterTask
             | Self::InspectTask => UserRole::Deployer,
             Self::AdminRead | Self::Admin => UserRole::Admin,
@@ -135,6 +137,7 @@ fn check_object(
             let id = find::config(store, text)?.id;
             (id.to_string(), deployer.config(id).map(drop))
         }
+        Action::ChangeVolume => (text.to_owned(), deployer.volume(text).map(drop)),
         Action::EnterTask | Action::InspectTask => {
             let task = find::task(store, text)?;
             (

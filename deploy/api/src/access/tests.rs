@@ -21,6 +21,7 @@ const FOR_VIEWERS: &str = "
     GET /shoal/v1/summary /shoal/v1/services/{id}/tasks /shoal/v1/nodes/{id}/tasks
     GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
+    GET /shoal/v1/volumes /shoal/v1/volumes/{name} /shoal/v1/nodes/{id}/volumes
     GET /shoal/v1/scan /shoal/v1/exposure
     GET /shoal/v1/targets/{name} /shoal/v1/usage/tasks /shoal/v1/usage/nodes
     GET /shoal/v1/nodes/{id}/usage /shoal/v1/services/{id}/usage /shoal/v1/services/{id}/why
@@ -38,6 +39,8 @@ const FOR_THE_OWN_DEPLOYER: &str = "
     GET /shoal/v1/tasks/{id}/exec/{exec}/json /shoal/v1/tasks/{id}/archive /shoal/v1/tasks/{id}/top
     HEAD /shoal/v1/tasks/{id}/archive
     PUT /shoal/v1/tasks/{id}/archive
+    POST /shoal/v1/volumes/{name}/move /shoal/v1/volumes/{name}/cancel
+    POST /shoal/v1/volumes/{name}/use /shoal/v1/volumes/{name}/forget
     POST /services/{id}/update /secrets/{id}/update /configs/{id}/update
     POST /shoal/v1/services/{id}/run /shoal/v1/services/{id}/pause /shoal/v1/services/{id}/resume
     POST /shoal/v1/services/{id}/promote /shoal/v1/services/{id}/rollback /shoal/v1/services/{id}/rebalance";
@@ -66,6 +69,7 @@ fn admitted(caller: &Caller, stack: &str, bits: u128) -> Vec<String> {
     for route in router().routes() {
         let object = match route.pattern.contains("/stacks/") {
             true => stack.to_owned(),
+            false if route.pattern.contains("/volumes/") => format!("{stack}_data"),
             false => ServiceId::from_bits(bits).to_string(),
         };
         match check(&identity, route.action, &mut [object]) {

@@ -105,7 +105,8 @@ mod tests {
         }
 
         let expected = "service.update stack.deploy user.create user.remove join-token.create swarm.read \
-            swarm.unlockkey swarm.backup container.exec container.attach container.copy-from container.copy-to";
+            swarm.unlockkey swarm.backup container.exec container.attach container.copy-from container.copy-to \
+            volume.move volume.use volume.forget";
         for name in expected.split(' ') {
             assert!(names.contains(name), "{name} is not in {names:?}");
         }

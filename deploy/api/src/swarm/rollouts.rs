@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use shoal_manager_core::control::check_rollouts;
-use shoal_manager_core::drain::{Step, progress};
+use shoal_manager_core::drain::{Step, awaited_volumes, progress};
 use shoal_manager_core::revision;
+use shoal_operations::volumes::drain::is_stuck;
+use shoal_operations::volumes::{Measurements, Sizes};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::duration;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::rollout::{Revision, Steering};
 use shoal_proto::spec::{Availability, ServiceSpec};
@@ -109,10 +112,22 @@ pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
         convert::duration("deadline", nanoseconds)
     };
     let deadline = request.query.get("deadline").map(parse).transpose()?;
+    let keeps_volumes = request.query.flag("keep-volumes");
     let cluster = open(&context).await?;
+    if keeps_volumes {
+        cluster.require(Feature::Volumes, "keeping volumes in a drain")?;
+    }
+
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .submit(&request.caller, ControlRequest::DrainNode { id, deadline })
+        .submit(
+            &request.caller,
+            ControlRequest::DrainNode {
+                id,
+                deadline,
+                keeps_volumes,
+            },
+        )
         .await?;
     Ok(empty(StatusCode::OK))
 }
@@ -124,9 +139,13 @@ pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Ans
         return json(&model::DrainStatus::default());
     }
 
+    let volumes = Vec::from_iter(awaited_volumes(&cluster, node.id).into_iter().cloned());
+    let measured = Measurements::take(cluster.manager(), &volumes, Sizes::None).await;
     let remaining = progress(&cluster, node.id);
     json(&model::DrainStatus {
         is_drained: true,
+        is_stuck: is_stuck(node.drain, &remaining, &volumes),
+        volumes: measured.show_all(&cluster, &volumes),
         deadline: node.drain.map(|drain| drain.end().to_string()),
         tasks: remaining
             .iter()

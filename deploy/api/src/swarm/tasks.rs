@@ -9,7 +9,7 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeState, Task, TaskStatus};
-use shoal_proto::spec::Availability;
+use shoal_proto::spec::{Availability, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
@@ -34,7 +34,9 @@ const FILTERS: &[&str] = &[
 
 fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
     let mut shown = model::Task {
-        volume_affinity: store.home_of(task).map(|(_, affinity)| affinity),
+        volume_affinity: store
+            .tie_of(task)
+            .filter(|affinity| *affinity != VolumeAffinity::Follow),
         job_iteration: jobs::iteration(store, task),
         desired_state: jobs::desired_state(store, task).to_string(),
         ..convert::task(task, |network| {

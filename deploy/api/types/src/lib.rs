@@ -37,6 +37,7 @@ mod summary;
 mod task;
 mod usage;
 mod user;
+mod volume;
 mod why;
 
 pub use admission::*;
@@ -66,6 +67,7 @@ pub use summary::*;
 pub use task::*;
 pub use usage::*;
 pub use user::*;
+pub use volume::*;
 pub use why::*;
 
 pub type Labels = BTreeMap<String, String>;

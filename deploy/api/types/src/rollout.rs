@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ServiceSpec, SpecChange};
+use super::{ClusterVolume, ServiceSpec, SpecChange};
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -13,6 +13,10 @@ pub struct DrainStatus {
     pub deadline: Option<String>,
     /// The tasks that are still on the node.
     pub tasks: Vec<DrainedTask>,
+    /// The volumes that have yet to arrive on other nodes.
+    pub volumes: Vec<ClusterVolume>,
+    /// Whether the drain waits only for volumes that cannot move.
+    pub is_stuck: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -3,13 +3,15 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use shoal_engine::image::reference::Reference;
 use shoal_kit::clock::{Clock, SystemClock};
-use shoal_manager_core::revision;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::{mover, revision};
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
-use shoal_proto::id::ServiceId;
+use shoal_proto::id::{ServiceId, VolumeId};
 use shoal_proto::object::UserRole;
 use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec};
@@ -89,6 +91,14 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
             version: _,
         } => relabel(deployer.config(*id)?, labels),
         Request::RemoveConfig(id) => deployer.config(*id).map(drop),
+
+        Request::MoveVolume { id, to: _ } | Request::CancelVolumeMove(id) => {
+            volume_by_id(deployer, *id)?;
+            let group = mover::group_of(deployer.store, *id);
+            group.iter().try_for_each(|one| volume(deployer, &one.name))
+        }
+        Request::UseVolume { name, node: _ } => volume(deployer, name),
+        Request::ForgetVolume(id) => volume_by_id(deployer, *id),
 
         _ => Err(Refusal::needs(UserRole::Admin)),
     }
@@ -212,6 +222,41 @@ fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
 fn stack_service(scope: Scope<'_>, spec: &ServiceSpec, file: Option<&StackRequest>) -> Verdict {
     service(scope, spec, by_name(scope, &spec.name), file)
         .map_err(|refusal| refusal.about(&format!("service {:?}", spec.name)))
+}
+
+fn volume_by_id(deployer: Deployer<'_>, id: VolumeId) -> Verdict {
+    let found = deployer
+        .store
+        .volume(id)
+        .ok_or_else(|| Refusal::missing("volume"))?;
+    volume(deployer, &found.name)
+}
+
+/// A decision about a volume restarts tasks, also those of its namesakes. So the deployer needs the right to change all
+/// their services.
+fn volume(deployer: Deployer<'_>, name: &str) -> Verdict {
+    let scope = deployer.volume(name)?;
+    let users = scope.store.volumes_named(name).flat_map(|one| &one.users);
+    let mut services = BTreeSet::from_iter(users.map(|user| &*user.service));
+    services.extend(
+        scope
+            .store
+            .services_mounting(name)
+            .map(|service| service.spec.name.as_str()),
+    );
+
+    for spec in services
+        .into_iter()
+        .filter_map(|service| by_name(scope, service))
+    {
+        let about =
+            |refusal: Refusal| refusal.about(&format!("{} uses the volume {name}", spec.name));
+        scope
+            .check_name("service", &spec.name, Some(&spec.labels))
+            .map_err(about)?;
+        check_present(scope, spec).map_err(about)?;
+    }
+    Ok(())
 }
 
 fn network(scope: Scope<'_>, spec: &NetworkSpec) -> Verdict {

@@ -1,13 +1,13 @@
 //! The objects and names that belong to a deployer.
 //!
-//! An object belongs to the stack in its label. Volumes are not in the store, so they belong to a stack by their names.
+//! An object belongs to the stack in its label. Volumes have no labels in the store, so they belong to a stack by their names.
 
 use std::sync::Arc;
 
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
-use shoal_proto::object::{Service, UserRole, UserSpec};
+use shoal_proto::object::{Service, UserRole, UserSpec, Volume};
 use shoal_proto::spec::{Labels, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
@@ -93,6 +93,21 @@ impl<'a> Deployer<'a> {
         Ok((self.member(&service.spec.labels)?, service))
     }
 
+    /// Returns the stack to which the volumes of this name belong.
+    pub fn volume(self, name: &str) -> Verdict<Scope<'a>> {
+        let stacks = self.user.stacks.iter();
+        let longest = stacks
+            .filter(|stack| name.starts_with(&format!("{stack}_")))
+            .max();
+        let outside = || {
+            Refusal(format!(
+                "volume {name:?} belongs to none of the user's stacks"
+            ))
+        };
+        let scope = self.stack(longest.ok_or_else(outside)?)?;
+        scope.check_volume(name, "").map(|()| scope)
+    }
+
     pub fn network(self, id: NetworkId) -> Verdict {
         let network = self
             .store
@@ -160,6 +175,13 @@ impl<'a> Scope<'a> {
         let name = Name::of_volume(source, service);
         self.check_prefix("volume", &name)?;
 
+        // Tasks go to the node that has their volume, so the data of a removed stack has to stay its own.
+        let existing = self.volumes_like(&name);
+        let mut owners = existing.iter().filter_map(|volume| volume.stack.as_ref());
+        if let Some(owner) = owners.find(|owner| owner.len() > self.stack.len()) {
+            return Err(name.taken("volume", owner));
+        }
+
         // A volume that the stack already has stays its own, for example when an admin's backup mounts it, too.
         let mut outsider = None;
         for other in self.store.services().map(|other| &other.spec) {
@@ -171,9 +193,31 @@ impl<'a> Scope<'a> {
                 return Ok(());
             }
         }
-        outsider.map_or(Ok(()), |other| {
+        outsider.or_else(|| self.sole_outsider(&existing)).map_or(Ok(()), |other| {
             Err(Refusal(format!("service {other:?} outside the stack uses the volume {source:?}: choose another name")))
         })
+    }
+
+    fn volumes_like(self, name: &Name) -> Vec<&'a Arc<Volume>> {
+        if name.is_open {
+            let all = self.store.volumes();
+            return all
+                .filter(|volume| volume.name.starts_with(&name.start))
+                .collect();
+        }
+        self.store.volumes_named(&name.start).collect()
+    }
+
+    /// Returns a service with data in a volume that the stack has never used. The service's spec may not show that, because
+    /// it names the volume by a template, or no longer mounts it.
+    fn sole_outsider(self, volumes: &[&Arc<Volume>]) -> Option<&'a String> {
+        let foreign = volumes
+            .iter()
+            .filter(|volume| volume.stack.as_deref() != Some(self.stack));
+        let users = foreign.flat_map(|volume| &volume.users);
+        let mut services = users.filter_map(|user| self.store.service_by_name(&user.service));
+        let outsider = services.find(|service| !self.owns(&service.spec.labels))?;
+        Some(&outsider.spec.name)
     }
 
     fn check_prefix(self, kind: &str, name: &Name) -> Verdict {

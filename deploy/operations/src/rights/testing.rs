@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use shoal_manager_core::change::Change;
 use shoal_manager_core::store::Store;
-use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId, TaskId};
+use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use shoal_proto::object::{
-    Cluster, Config, Network, Secret, Service, Task, User, UserRole, UserSpec,
+    Cluster, Config, Network, Secret, Service, Task, Usage, User, UserRole, UserSpec, Volume,
 };
 use shoal_proto::spec::{Labels, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -66,6 +66,23 @@ pub(crate) fn apply(store: &mut Store, changes: &[Change]) {
     store
         .apply(store.version() + 1, Timestamp::ZERO, changes)
         .expect("the changes fit");
+}
+
+/// Adds a volume of the service `STACK_one`, on a node of its own.
+pub(crate) fn add_volume(store: &mut Store, name: &str, stack: &str) -> VolumeId {
+    let bits = store.volumes().len() as u128 + 1;
+    let id = VolumeId::from_bits(bits);
+    let mut volume = Volume {
+        id,
+        name: name.to_owned(),
+        node: NodeId::from_bits(bits),
+        node_name: format!("w{bits}").into(),
+        stack: name.starts_with(stack).then(|| stack.to_owned()),
+        ..Volume::default()
+    };
+    volume.set_usage(&spec_in(stack).name.into(), 1, Some(Usage::Using));
+    apply(store, &[Change::put(volume)]);
+    id
 }
 
 fn members(bits: u128, stack: &str) -> [Change; 5] {

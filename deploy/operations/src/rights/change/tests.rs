@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_manager_core::change::Change;
-use shoal_proto::id::{ConfigId, NetworkId, SecretId};
+use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
 use shoal_proto::object::{Network, Service};
 use shoal_proto::rollout::FormerSpec;
 use shoal_proto::spec::{
@@ -12,7 +12,9 @@ use shoal_proto::spec::{
 use shoal_proto::stack::{Stack, StackRevision, StackService};
 
 use super::*;
-use crate::rights::testing::{BLOG, SHARED, SHOP, apply, callers, member_of, spec_in, store, with};
+use crate::rights::testing::{
+    BLOG, SHARED, SHOP, add_volume, apply, callers, member_of, spec_in, store, with,
+};
 
 const OWN: ServiceId = ServiceId::from_bits(SHOP);
 const ALLOWED: &str = "is allowed";
@@ -443,4 +445,46 @@ fn a_stored_login_follows_a_deployer_to_no_other_repository() {
     assert!(inherits_login(&deployer, &same, &known));
     assert!(!inherits_login(&deployer, &other, &known));
     assert!(inherits_login(&admin, &other, &known));
+}
+
+#[test]
+fn a_deployer_decides_only_about_volumes_that_no_other_stack_uses() {
+    for (name, stacks, expected) in [
+        ("shop_data", &["shop"][..], ALLOWED),
+        ("blog_data", &["blog"], "none of the user's stacks"),
+        ("shop_eu_data", &["shop_eu"], "stack shop_eu"),
+        ("shop_data", &["shop", "blog"], "blog_one"),
+    ] {
+        let mut store = store_with(&with_volume("shop_data"));
+        let id = Vec::from_iter(
+            stacks
+                .iter()
+                .map(|stack| add_volume(&mut store, name, stack)),
+        )[0];
+        let node = NodeId::default();
+        let name = name.to_owned();
+        for request in [
+            ControlRequest::MoveVolume { id, to: node },
+            ControlRequest::CancelVolumeMove(id),
+            ControlRequest::UseVolume { name, node },
+            ControlRequest::ForgetVolume(id),
+        ] {
+            expect(&store, request, expected);
+        }
+    }
+}
+
+#[test]
+fn no_name_leads_to_data_that_others_have_left() {
+    for (stack, expected) in [
+        ("shop", ALLOWED),
+        ("shop_us", "stack shop_us"),
+        ("blog", "blog_one"),
+    ] {
+        for source in ["shop_us_1", "shop_us_{{.Task.Slot}}"] {
+            let mut store = store();
+            add_volume(&mut store, "shop_us_1", stack);
+            expect_spec(store, &with_volume(source), expected);
+        }
+    }
 }

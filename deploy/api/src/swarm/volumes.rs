@@ -1,0 +1,122 @@
+//! Routes of the volumes that the cluster knows. Docker has no such routes; `docs/reference/api.md` lists them.
+
+mod selection;
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use shoal_manager_core::mover::group_of;
+use shoal_operations::volumes::{Measurements, Sizes, drain};
+use shoal_proto::control::ControlRequest;
+use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Volume;
+
+use super::access::Cluster;
+use super::find;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::request::Request;
+use crate::response::{Answer, empty, json};
+use selection::Selection;
+
+/// Checks the level here, because an older leader could not even decode the request.
+async fn open(context: &Context) -> Result<Cluster, ApiError> {
+    let cluster = Cluster::open(context).await?;
+    cluster.require(Feature::Volumes, "managing the volumes of all nodes")?;
+    Ok(cluster)
+}
+
+fn named(
+    cluster: &Cluster,
+    request: &Request,
+    is_likely: impl Fn(&Volume) -> bool,
+) -> Result<Arc<Volume>, ApiError> {
+    selection::one(cluster, request.id(), request.query.get("node"), is_likely)
+}
+
+fn node_in(cluster: &Cluster, request: &Request, parameter: &str) -> Result<NodeId, ApiError> {
+    match request.query.text(parameter) {
+        "" => Err(ApiError::invalid(format!(
+            "the parameter {parameter:?} must name a node"
+        ))),
+        text => Ok(find::node(cluster, text)?.id),
+    }
+}
+
+async fn submit(cluster: &Cluster, request: Request, change: ControlRequest) -> Answer {
+    cluster.submit(&request.caller, change).await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let selection = Selection::new(&cluster, request.query.filters()?)?;
+    let sizes = match (request.query.flag("copies"), request.query.flag("size")) {
+        (true, _) => Sizes::OfAllNodes,
+        (false, true) => Sizes::OfVolumes,
+        (false, false) => Sizes::None,
+    };
+
+    let volumes = selection.candidates(&cluster);
+    let measured = Measurements::take(cluster.manager(), &volumes, sizes).await;
+    let mut shown = measured.show_all(&cluster, &volumes);
+    if sizes == Sizes::OfAllNodes {
+        shown.extend(measured.other_copies(&cluster));
+    }
+    shown.retain(|volume| selection.includes(volume));
+    json(&shown)
+}
+
+pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let found = [named(&cluster, &request, |_| true)?];
+    let measured = Measurements::take(cluster.manager(), &found, Sizes::OfVolumes).await;
+    json(&measured.show(&cluster, &found[0]))
+}
+
+/// Answers with all volumes that move together, as they were before the request.
+pub(crate) async fn begin_move(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let to = node_in(&cluster, &request, "to")?;
+    let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
+    let id = named(&cluster, &request, is_used)?.id;
+
+    // A small volume could be gone from its node before a later question.
+    let group = group_of(&cluster, id);
+    let measured = Measurements::take(cluster.manager(), &group, Sizes::OfVolumes).await;
+    cluster
+        .submit(&request.caller, ControlRequest::MoveVolume { id, to })
+        .await?;
+    json(&measured.show_all(&cluster, &group))
+}
+
+pub(crate) async fn cancel_move(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let id = named(&cluster, &request, |volume| volume.moving.is_some())?.id;
+    submit(&cluster, request, ControlRequest::CancelVolumeMove(id)).await
+}
+
+pub(crate) async fn choose(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let name = request.id().to_owned();
+    let node = node_in(&cluster, &request, "node")?;
+    submit(&cluster, request, ControlRequest::UseVolume { name, node }).await
+}
+
+pub(crate) async fn forget(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let id = named(&cluster, &request, |_| true)?.id;
+    submit(&cluster, request, ControlRequest::ForgetVolume(id)).await
+}
+
+pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let node = find::node(&cluster, request.id())?.id;
+    json(&drain::outlook(cluster.manager(), &cluster, node).await)
+}
+
+/// The answer of a node to its managers.
+pub(crate) async fn measure(context: Arc<Context>, _: Request) -> Answer {
+    json(&context.engine.volumes().copy_usage().await?)
+}

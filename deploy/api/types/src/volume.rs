@@ -1,0 +1,124 @@
+//! The named volumes on the disks of a cluster's nodes. They are not Docker's cluster volumes (CSI).
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ClusterVolume {
+    /// Stays the same in a move. Namesakes on other nodes have other ids.
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub name: String,
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    /// Name of the node, which may have been removed.
+    pub node: String,
+    pub state: VolumeState,
+    /// The step of a move, or a problem and its cure; empty if there is neither.
+    pub message: String,
+    /// Names of the services that use the volume.
+    pub services: Vec<String>,
+    /// Whether a service needs the volume or has left data in it.
+    pub is_needed: bool,
+    /// Whether the node has reported that it has the data.
+    pub is_confirmed: bool,
+    /// `None` if the size was not requested, or the node has not told it in time.
+    pub size_bytes: Option<u64>,
+    /// `None` unless a move runs.
+    #[serde(rename = "Move")]
+    pub moving: Option<VolumeMove>,
+    /// The reason why the last move has failed, or a necessary one cannot begin; empty if there is none.
+    pub move_error: String,
+    /// The replicas that should run with the volume, and do not.
+    pub awaited_tasks: Vec<AwaitedTask>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VolumeState {
+    #[serde(rename = "in use")]
+    InUse,
+    Unused,
+    Moving,
+    #[serde(rename = "left behind")]
+    LeftBehind,
+    Ambiguous,
+    Unavailable,
+    /// The entry is no volume, but the outdated or unfinished copy of one.
+    Copy,
+    /// A state of a newer daemon.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl VolumeState {
+    pub const KNOWN: [Self; 7] = [
+        Self::InUse,
+        Self::Unused,
+        Self::Moving,
+        Self::LeftBehind,
+        Self::Ambiguous,
+        Self::Unavailable,
+        Self::Copy,
+    ];
+
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::InUse => "in use",
+            Self::Unused => "unused",
+            Self::Moving => "moving",
+            Self::LeftBehind => "left behind",
+            Self::Ambiguous => "ambiguous",
+            Self::Unavailable => "unavailable",
+            Self::Copy => "copy",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumeMove {
+    /// The target.
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    pub node: String,
+    pub done_bytes: u64,
+    /// Size of the running pass; 0 between passes, or if the target does not answer.
+    pub total_bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AwaitedTask {
+    /// Name of the service, with the number of the slot.
+    pub name: String,
+    /// The task's error, or else its state.
+    pub message: String,
+    /// Whether the last try on the volume's node has failed.
+    pub has_failed: bool,
+}
+
+/// The effect that the drain of its node has on a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DrainedVolume {
+    pub volume: ClusterVolume,
+    /// The reason why the volume stays, and the consequence for its tasks; empty if it moves.
+    pub obstacle: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_has_one_name_and_a_newer_one_is_readable() {
+        for state in VolumeState::KNOWN {
+            assert_eq!(serde_json::json!(state), state.as_str());
+        }
+        let volume: ClusterVolume = crate::from_slice(br#"{"State":"frozen"}"#).unwrap();
+        assert_eq!(volume.state, VolumeState::Unknown);
+    }
+}
