@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Exit code after Ctrl-C, as in a shell.
+pub(crate) const INTERRUPTED: i32 = 130;
+
 /// Failure of a command with its exit code. [`crate::exit_code`] finds it inside an
 /// [`anyhow::Error`].
 #[derive(Debug)]

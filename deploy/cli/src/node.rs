@@ -370,8 +370,16 @@ impl RmArgs {
                 .client
                 .delete(format!("/nodes/{}", escape(name)))
                 .query_if("force", self.force);
-            if failures.keep(request.done().await).is_some() {
+            let removal = async {
+                let node = context.node(name).await?;
+                request.done().await.map(|()| node)
+            };
+            if let Some(node) = failures.keep(removal.await) {
                 output::line(name)?;
+                let lost = tasks::data::lost_with(context, &node.id).await;
+                output::warnings(&lost.unwrap_or_else(|error| {
+                    vec![format!("cannot list the node's volumes: {error:#}")]
+                }));
             }
         }
         failures.finish()
@@ -396,7 +404,7 @@ impl UpdateArgs {
         spec.labels.extend(pair::labels(&self.label_add));
 
         if spec.availability == "drain" {
-            tasks::data::warn_of_drain(context, &node).await?;
+            tasks::data::announce_drain(context, &node, false).await?;
         }
         update(context, &node, spec).await?;
         output::line(&self.node)

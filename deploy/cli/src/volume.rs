@@ -1,31 +1,22 @@
 //! The `volume` command.
 
-use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+pub(crate) mod cluster;
+mod list;
+mod prune;
+mod relocate;
+mod settle;
 
-use super::client::{Filters, escape};
-use super::container::lifecycle::{self, PruneAllArgs};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::client::escape;
+use super::container::lifecycle;
 use super::context::Context;
 use super::exit::Failures;
-use super::listing::{Listing, Row, row, with_labels};
 use super::look::Look as _;
 use super::output;
 use super::parse::pair;
 use super::refused::{self, ClusterVolumeFlags, RefusedArgs};
-
-const LISTING: Listing = Listing {
-    headers: &[
-        ("Name", "VOLUME NAME"),
-        ("Driver", "DRIVER"),
-        ("Scope", "SCOPE"),
-        ("Mountpoint", "MOUNTPOINT"),
-        ("Labels", "LABELS"),
-        ("Links", "LINKS"),
-        ("Size", "SIZE"),
-    ],
-    table: "{{.Driver}}\t{{.Name}}",
-    quiet: "{{.Name}}",
-};
 
 /// Manage volumes
 #[derive(Debug, Args)]
@@ -40,17 +31,18 @@ pub(crate) struct VolumeArgs {
 #[derive(Debug, Subcommand)]
 enum VolumeCommand {
     Create(Box<CreateArgs>),
+    Forget(settle::ForgetArgs),
     Inspect(InspectArgs),
     #[command(alias = "list")]
-    Ls(ListArgs),
-    /// Remove unused local volumes
-    #[command(after_help = "Example:\n  shoal volume prune -f --filter label=team=blue")]
-    Prune(PruneAllArgs),
+    Ls(list::ListArgs),
+    Move(relocate::MoveArgs),
+    Prune(prune::PruneVolumesArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
     /// Update a cluster volume (not supported)
     #[command(hide = true)]
     Update(RefusedArgs),
+    Use(settle::UseArgs),
 }
 
 /// Create a volume
@@ -87,25 +79,6 @@ struct InspectArgs {
     /// Volume names
     #[arg(required = true, value_name = "VOLUME")]
     volumes: Vec<String>,
-}
-
-/// List volumes
-#[derive(Debug, Args)]
-#[command(after_help = "Example:
-  shoal volume ls --filter dangling=true")]
-struct ListArgs {
-    /// Display only cluster volumes (not supported)
-    #[arg(long, hide = true)]
-    cluster: bool,
-    /// Filter output (e.g., dangling=true)
-    #[arg(short, long, value_name = "NAME=VALUE")]
-    filter: Vec<String>,
-    /// Format output: table, json, or a Go template
-    #[arg(long)]
-    format: Option<String>,
-    /// Only display volume names
-    #[arg(short, long)]
-    quiet: bool,
 }
 
 /// Remove one or more volumes. You cannot remove a volume that is in use by a container
@@ -152,22 +125,10 @@ impl VolumeArgs {
                 failures.finish()
             }
             VolumeCommand::Ls(args) => args.run(context).await,
-            VolumeCommand::Prune(args) => {
-                let (warning, more) = match args.all {
-                    true => (
-                        "This will remove all local volumes not used by at least one container.",
-                        Some(("all", "1")),
-                    ),
-                    false => (
-                        "This will remove anonymous local volumes not used by at least one \
-                         container.",
-                        None,
-                    ),
-                };
-                args.rest
-                    .run_with(context, "volumes", warning, "VolumesDeleted", more)
-                    .await
-            }
+            VolumeCommand::Forget(args) => args.run(context).await,
+            VolumeCommand::Move(args) => args.run(context).await,
+            VolumeCommand::Prune(args) => args.run(context).await,
+            VolumeCommand::Use(args) => args.run(context).await,
             VolumeCommand::Rm(args) => {
                 let force = args.force;
                 lifecycle::each(&args.volumes, |name| async move {
@@ -182,36 +143,4 @@ impl VolumeArgs {
             }
         }
     }
-}
-
-impl ListArgs {
-    async fn run(self, context: &Context) -> anyhow::Result<()> {
-        refused::check(&[("--cluster", self.cluster, refused::CLUSTER_VOLUME)])?;
-        let answer = context
-            .client
-            .get("/volumes")
-            .filters(&Filters::parse(&self.filter)?)
-            .json()
-            .await?;
-        crate::look::warn(&answer);
-        let mut volumes: Vec<&Value> = answer.items("Volumes").iter().collect();
-        volumes.sort_by_cached_key(|volume| crate::order::natural(volume.text("Name")));
-        LISTING.print(
-            self.format.as_deref(),
-            self.quiet,
-            volumes.into_iter().map(volume_row).collect(),
-        )
-    }
-}
-
-fn volume_row(volume: &Value) -> Row {
-    let row = row([
-        ("Name", volume.text("Name").to_owned()),
-        ("Driver", volume.text("Driver").to_owned()),
-        ("Scope", volume.text("Scope").to_owned()),
-        ("Mountpoint", volume.text("Mountpoint").to_owned()),
-        ("Links", "N/A".to_owned()),
-        ("Size", "N/A".to_owned()),
-    ]);
-    with_labels(row, volume.at("Labels"))
 }

@@ -1,5 +1,5 @@
-//! Completes the names of services, nodes and stacks. An argument takes such names if the help
-//! calls its value `SERVICE`, `NODE` or `STACK`, so a new command needs no entry here.
+//! Completes the names of services, nodes, stacks and the cluster's volumes. An argument takes such names if the help
+//! calls its value `SERVICE`, `NODE` or `STACK`, so only a new command for volumes needs an entry here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,8 +8,10 @@ use clap::{ArgMatches, Command, FromArgMatches as _};
 use shoal_api_types::Service;
 use shoal_proto::stack::NAMESPACE_LABEL;
 
+use crate::client::Filters;
 use crate::context::Context;
 use crate::host::{HostFlags, config_folder};
+use crate::volume::cluster::known;
 
 /// Longest time that the shell waits for the daemon.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
@@ -21,6 +23,7 @@ enum Kind {
     Service,
     Node,
     Stack,
+    Volume,
 }
 
 /// Returns the names that can follow the words `before`, and begin with `prefix`. Returns `None`
@@ -69,6 +72,9 @@ fn expected(mut command: &Command, mut matches: &ArgMatches) -> Option<(Kind, &'
         ("service", "SERVICE=REPLICAS") => Some((Kind::Service, "=")),
         (_, "NODE" | "self|NODE") => Some((Kind::Node, "")),
         (_, "STACK") => Some((Kind::Stack, "")),
+        ("volume", "VOLUME") if matches!(command.get_name(), "forget" | "move" | "use") => {
+            Some((Kind::Volume, ""))
+        }
         _ => None,
     }
 }
@@ -77,6 +83,13 @@ async fn fetch(context: &Context, kind: Kind) -> anyhow::Result<Vec<String>> {
     if kind == Kind::Node {
         let nodes = context.nodes().await?.into_iter();
         return Ok(nodes.map(|node| node.description.hostname).collect());
+    }
+    if kind == Kind::Volume {
+        let volumes = known(context, &Filters::default())
+            .await?
+            .into_iter()
+            .flatten();
+        return Ok(volumes.map(|volume| volume.name).collect());
     }
 
     let services: Vec<Service> = context.client.get("/services").decode().await?;
@@ -114,6 +127,10 @@ mod tests {
             ("node inspect", Some(Kind::Node)),
             ("node update --availability drain", Some(Kind::Node)),
             ("stack remove", Some(Kind::Stack)),
+            ("volume move", Some(Kind::Volume)),
+            ("volume move data", Some(Kind::Node)),
+            ("volume forget data", Some(Kind::Node)),
+            ("volume create", None),
             ("service", None),
             ("service create", None),
             ("service exec web", None),

@@ -396,7 +396,7 @@ pub(crate) struct PruneAllArgs {
 
 /// Result of a prune request.
 pub(crate) struct Pruned {
-    /// List of the removed objects in docker's format; empty if nothing was removed.
+    /// List of the removed objects in docker's format, and of spared volumes; empty if there are none.
     pub(crate) text: String,
     /// Freed disk space in bytes; `None` for networks, which use none.
     pub(crate) reclaimed: Option<i64>,
@@ -426,7 +426,19 @@ pub(crate) async fn prune_kind(
         .iter()
         .map(|item| item.as_str().map_or_else(|| image(item), str::to_owned))
         .collect();
-    let text = deleted_list(kind, &names);
+    let mut text = deleted_list(kind, &names);
+    let spared = Vec::from_iter(
+        answer
+            .items("VolumesSpared")
+            .iter()
+            .filter_map(Value::as_str),
+    );
+    if !spared.is_empty() {
+        text += &format!(
+            "Spared Volumes, which the cluster needs:\n{}\n\n",
+            spared.join("\n")
+        );
+    }
 
     let reclaimed = answer
         .get("SpaceReclaimed")

@@ -1,27 +1,35 @@
 //! The `node drain` command.
 
+use std::collections::HashSet;
+
 use clap::Args;
-use shoal_api_types::{DrainStatus, DrainedTask};
+use shoal_api_types::{ClusterVolume, DrainStatus, DrainedTask};
 use shoal_proto::duration;
 
 use crate::context::Context;
 use crate::exit::fail;
 use crate::output;
-use crate::service::progress::POLL;
-use crate::tasks::data::warn_of_drain;
+use crate::service::progress::{POLL, despite_outages};
+use crate::tasks::data::announce_drain;
+use crate::volume::cluster;
 
-/// Move all tasks off a node, and wait until it is empty
+/// Move all tasks and their volumes off a node, and wait until it is empty
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   shoal node drain --deadline 5m w1
+  shoal node drain --keep-volumes w1             before a reboot
   shoal node update --availability active w1     allow tasks again")]
 pub(super) struct DrainArgs {
-    /// Time after which the remaining tasks stop (default 10m, or the cluster's --drain-deadline)
+    /// Time after which the remaining tasks stop (default 10m, or the cluster's --drain-deadline); the
+    /// default of 10m stops no task that waits for its volume to follow
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     deadline: Option<i64>,
     /// Exit immediately instead of waiting for the tasks to move
     #[arg(short, long)]
     detach: bool,
+    /// Leave volumes on the node, and stop their tasks until it is active again
+    #[arg(long)]
+    keep_volumes: bool,
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
@@ -32,13 +40,14 @@ pub(super) struct DrainArgs {
 impl DrainArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let node = super::node(context, &self.node).await?;
-        warn_of_drain(context, &node).await?;
+        announce_drain(context, &node, self.keep_volumes).await?;
         let path = format!("/shoal/v1/nodes/{}/drain", node.id);
         let deadline = self.deadline.map(duration::show);
         context
             .client
             .post(&path)
             .query_some("deadline", deadline)
+            .query_if("keep-volumes", self.keep_volumes)
             .done()
             .await?;
         if self.detach {
@@ -47,14 +56,18 @@ impl DrainArgs {
 
         let mut shown = DrainStatus::default();
         loop {
-            let status: DrainStatus = context.client.get(&path).decode().await?;
+            let fetch = || context.client.get(&path).decode();
+            let status: DrainStatus = despite_outages("the drain", fetch).await?;
             if !status.is_drained {
                 return Err(fail(1, format!("the drain of {} was cancelled", self.node)));
             }
             if !self.quiet {
                 news(&shown, &status).iter().try_for_each(output::line)?;
             }
-            if status.tasks.is_empty() {
+            if status.is_stuck {
+                return Err(fail(1, obstacles(&status, &self.node)));
+            }
+            if status.tasks.is_empty() && status.volumes.is_empty() {
                 return output::line(format!("Node {} is drained.", self.node));
             }
             shown = status;
@@ -78,5 +91,49 @@ fn news(old: &DrainStatus, new: &DrainStatus) -> Vec<String> {
     lines.extend(left.map(|task| format!("{}: left the node", task.name)));
     let changed = new.tasks.iter().filter(|task| !old.tasks.contains(task));
     lines.extend(changed.map(|task| format!("{}: {}", task.name, task.message)));
+
+    let said = HashSet::<String>::from_iter(old.volumes.iter().filter_map(step));
+    lines.extend(
+        new.volumes
+            .iter()
+            .filter_map(step)
+            .filter(|line| !said.contains(line)),
+    );
     lines
+}
+
+fn step(volume: &ClusterVolume) -> Option<String> {
+    let line = cluster::line(volume);
+    (!line.words.is_empty()).then(|| format!("{}: {}", line.label, line.words))
+}
+
+fn obstacles(status: &DrainStatus, node: &str) -> String {
+    let mut text = format!("{node} is not drained, because volumes cannot move:\n");
+    for volume in &status.volumes {
+        text += &format!("  {}: {}\n", volume.name, volume.move_error);
+    }
+    format!(
+        "{text}Remove the cause and drain again, or stop their tasks with \
+         'shoal node drain --keep-volumes {node}'."
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_step_of_a_volume_is_told_once() {
+        let at = |message: &str| DrainStatus {
+            volumes: vec![ClusterVolume {
+                name: "data".to_owned(),
+                message: message.to_owned(),
+                ..ClusterVolume::default()
+            }],
+            ..DrainStatus::default()
+        };
+        assert_eq!(news(&at(""), &at("copying")), ["volume data: copying"]);
+        assert!(news(&at("copying"), &at("copying")).is_empty());
+        assert!(news(&at("copying"), &at("")).is_empty());
+    }
 }

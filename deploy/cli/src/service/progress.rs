@@ -15,17 +15,41 @@ use shoal_api_types::{Service, Task};
 use tokio::time::Instant;
 
 use super::spec::DEFAULT_MONITOR_NS;
-use crate::client::Filters;
+use crate::client::{Filters, status_of};
 use crate::context::Context;
 use crate::exit::fail;
 use crate::output;
 use crate::tasks::data::left_behind;
+use crate::volume::cluster::move_lines;
 
 pub(crate) use bars::Screen;
 pub(crate) use judge::Line;
 use judge::Verdict;
 
 pub(crate) const POLL: Duration = Duration::from_millis(200);
+
+/// Time for which the daemon may be away or without a leader before the command gives up.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Repeats a question about `subject` during an election or a restart of the daemon.
+pub(crate) async fn despite_outages<T, F: Future<Output = anyhow::Result<T>>>(
+    subject: &str,
+    ask: impl Fn() -> F,
+) -> anyhow::Result<T> {
+    let mut failing_since = None;
+    loop {
+        let error = match ask().await {
+            Err(error) if status_of(&error).is_none_or(|status| status >= 500) => error,
+            answer => return answer,
+        };
+        if failing_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_LIMIT {
+            return Err(error.context(format!(
+                "cannot follow {subject}, but the managers go on with it"
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
 
 /// Waits until a created or updated service has converged.
 pub(crate) async fn wait(context: &Context, service: &str, quiet: bool) -> anyhow::Result<()> {
@@ -75,7 +99,11 @@ async fn follow(
             }
             let (state, tasks) = observe(context, &service).await?;
             warnings = left_behind(&service, &tasks);
-            screen.show(&state.lines());
+            let mut lines = state.lines();
+            if !state.converged() && has_volumes(&service) {
+                lines.extend(move_lines(context, "service", &service.spec.name).await);
+            }
+            screen.show(&lines);
             if state.converged() {
                 // Return at once if an update is complete, because the update itself has already
                 // watched its tasks for the monitor period.
@@ -129,6 +157,13 @@ async fn warn_of_ports(context: &Context, service: &Service) -> anyhow::Result<(
         }
     }
     Ok(())
+}
+
+fn has_volumes(service: &Service) -> bool {
+    let container = service.spec.task_template.container_spec.iter();
+    container
+        .flat_map(|one| &one.mounts)
+        .any(|mount| mount.kind == "volume")
 }
 
 fn monitor_ns(service: &Service) -> i64 {

@@ -8,17 +8,14 @@ use clap::Args;
 use shoal_api_types::{Stack, StackAccepted, StackPhase, StackProgress, StackState};
 use tokio::time::Instant;
 
-use crate::client::{Request, status_of};
+use crate::client::Request;
 use crate::context::Context;
-use crate::exit::fail;
+use crate::exit::{INTERRUPTED, fail};
 use crate::output;
-use crate::service::progress::{Line, POLL, Screen};
+use crate::service::progress::{Line, Screen, despite_outages};
+use crate::volume::cluster::move_lines;
 
-/// Time for which the daemon may be away or without a leader before the command gives up.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
-
-/// Exit code after Ctrl-C, as in a shell.
-const INTERRUPTED: i32 = 130;
+const MOVE_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct WaitFlags {
@@ -99,7 +96,7 @@ impl WaitFlags {
     ) -> anyhow::Result<&'static str> {
         let mut screen = Screen::new(self.quiet);
         loop {
-            let stack = next(context, name, &last.cursor).await?;
+            let stack = next_with_moves(context, name, last, &mut screen).await?;
             *last = stack.with_context(|| format!("the stack {name} was removed"))?;
             if last.revision == revision {
                 screen.show(&Vec::from_iter(last.services.iter().map(line)));
@@ -127,18 +124,26 @@ pub(super) async fn next(
     seen: &str,
 ) -> anyhow::Result<Option<Stack>> {
     let seen = Some(seen).filter(|cursor| !cursor.is_empty());
-    let mut failing_since = None;
+    despite_outages(&format!("the stack {name}"), || {
+        super::find(context, name, seen)
+    })
+    .await
+}
+
+/// Waits like [`next`], and meanwhile shows the moves of volumes, whose progress is no part of a stack's state.
+async fn next_with_moves(
+    context: &Context,
+    name: &str,
+    last: &Stack,
+    screen: &mut Screen,
+) -> anyhow::Result<Option<Stack>> {
+    let mut changed = Box::pin(next(context, name, &last.cursor));
     loop {
-        let error = match super::find(context, name, seen).await {
-            Err(error) if status_of(&error).is_none_or(|status| status >= 500) => error,
-            answer => return answer,
-        };
-        if failing_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_LIMIT {
-            return Err(error.context(format!(
-                "cannot follow the stack {name}, but the managers go on with it"
-            )));
+        if let Ok(stack) = tokio::time::timeout(MOVE_POLL, &mut changed).await {
+            return stack;
         }
-        tokio::time::sleep(POLL).await;
+        let moves = move_lines(context, "stack", name).await;
+        screen.show(&Vec::from_iter(last.services.iter().map(line).chain(moves)));
     }
 }
 

@@ -1,9 +1,11 @@
 //! Warns if a new stack could miss the data that `compose up` or an earlier stack has left on this node.
+//! From level 4, tasks follow such data.
 
 use shoal_api_types::{Labels, ServiceSpec, StackRequest, Volume, VolumeList};
 
-use crate::client::status_of;
+use crate::client::{Filters, status_of};
 use crate::context::Context;
+use crate::volume::cluster::known;
 
 pub(super) async fn warnings(
     context: &Context,
@@ -19,7 +21,8 @@ pub(super) async fn warnings(
     }
 
     let info = context.info().await?;
-    if info.swarm.nodes < 2 {
+    let own = Filters::default().with("node", &info.swarm.node_id);
+    if info.swarm.nodes < 2 || known(context, &own).await?.is_some() {
         return Ok(Vec::new());
     }
 

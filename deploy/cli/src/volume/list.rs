@@ -1,0 +1,138 @@
+//! The `volume ls` command.
+
+use clap::Args;
+use serde_json::Value;
+use shoal_api_types::ClusterVolume;
+
+use super::cluster;
+use crate::client::Filters;
+use crate::context::Context;
+use crate::listing::{Listing, Row, row, with_labels};
+use crate::look::Look as _;
+use crate::order::natural;
+
+const LISTING: Listing = Listing {
+    headers: &[
+        ("Name", "VOLUME NAME"),
+        ("Driver", "DRIVER"),
+        ("Scope", "SCOPE"),
+        ("Mountpoint", "MOUNTPOINT"),
+        ("Labels", "LABELS"),
+        ("Links", "LINKS"),
+        ("Size", "SIZE"),
+    ],
+    table: "{{.Driver}}\t{{.Name}}",
+    quiet: "{{.Name}}",
+};
+
+const OF_CLUSTER: Listing = Listing {
+    headers: &[
+        ("ID", "ID"),
+        ("Name", "VOLUME NAME"),
+        ("Node", "NODE"),
+        ("Size", "SIZE"),
+        ("Services", "USED BY"),
+        ("State", "STATE"),
+        ("Message", "MESSAGE"),
+    ],
+    table: "{{.Name}}\t{{.Node}}\t{{.Size}}\t{{.Services}}\t{{.State}}",
+    quiet: "{{.Name}}",
+};
+
+const WITH_MESSAGES: Listing = Listing {
+    table: "{{.Name}}\t{{.Node}}\t{{.Size}}\t{{.Services}}\t{{.State}}\t{{.Message}}",
+    ..OF_CLUSTER
+};
+
+/// List volumes
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal volume ls --filter dangling=true
+  shoal volume ls --cluster --filter node=w1")]
+pub(super) struct ListArgs {
+    /// List the named volumes of all nodes, with their sizes, services and states
+    #[arg(long)]
+    cluster: bool,
+    /// With --cluster, also list the old and unfinished copies that moves have left
+    #[arg(long, requires = "cluster")]
+    copies: bool,
+    /// Filter output (e.g., dangling=true); with --cluster by id, name, node, service, stack or state
+    #[arg(short, long, value_name = "NAME=VALUE")]
+    filter: Vec<String>,
+    /// Format output: table, json, or a Go template
+    #[arg(long)]
+    format: Option<String>,
+    /// Only display volume names
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+impl ListArgs {
+    pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        if self.cluster {
+            return self.of_cluster(context).await;
+        }
+
+        let answer = context
+            .client
+            .get("/volumes")
+            .filters(&Filters::parse(&self.filter)?)
+            .json()
+            .await?;
+        crate::look::warn(&answer);
+        let mut volumes: Vec<&Value> = answer.items("Volumes").iter().collect();
+        volumes.sort_by_cached_key(|volume| natural(volume.text("Name")));
+        LISTING.print(
+            self.format.as_deref(),
+            self.quiet,
+            volumes.into_iter().map(volume_row).collect(),
+        )
+    }
+
+    async fn of_cluster(self, context: &Context) -> anyhow::Result<()> {
+        let request = cluster::request(context, &Filters::parse(&self.filter)?)
+            .query_if("size", !self.quiet)
+            .query_if("copies", self.copies);
+        let mut volumes: Vec<ClusterVolume> =
+            cluster::explained(context, request.decode().await).await?;
+        volumes.sort_by_cached_key(|volume| (natural(&volume.name), natural(&volume.node)));
+
+        let has_messages = volumes.iter().any(|volume| !volume.message.is_empty());
+        let listing = if has_messages {
+            WITH_MESSAGES
+        } else {
+            OF_CLUSTER
+        };
+        let rows = volumes.iter().map(cluster_row).collect();
+        listing.print(self.format.as_deref(), self.quiet, rows)
+    }
+}
+
+fn volume_row(volume: &Value) -> Row {
+    let row = row([
+        ("Name", volume.text("Name").to_owned()),
+        ("Driver", volume.text("Driver").to_owned()),
+        ("Scope", volume.text("Scope").to_owned()),
+        ("Mountpoint", volume.text("Mountpoint").to_owned()),
+        ("Links", "N/A".to_owned()),
+        ("Size", "N/A".to_owned()),
+    ]);
+    with_labels(row, volume.at("Labels"))
+}
+
+fn cluster_row(volume: &ClusterVolume) -> Row {
+    row([
+        ("ID", volume.id.clone()),
+        ("Name", volume.name.clone()),
+        ("Node", volume.node.clone()),
+        (
+            "Size",
+            volume
+                .size_bytes
+                .map_or_else(|| "N/A".to_owned(), cluster::size),
+        ),
+        ("Services", volume.services.join(", ")),
+        ("State", volume.state.as_str().to_owned()),
+        ("Message", cluster::message(volume)),
+    ])
+}
