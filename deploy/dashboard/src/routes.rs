@@ -15,6 +15,7 @@ const READS: &[&str] = &[
     "/shoal/v1/nodes/*/drain",
     "/shoal/v1/nodes/*/tasks",
     "/shoal/v1/nodes/*/usage",
+    "/shoal/v1/nodes/*/volumes",
     "/shoal/v1/services/*/history",
     "/shoal/v1/services/*/tasks",
     "/shoal/v1/services/*/usage",
@@ -23,6 +24,7 @@ const READS: &[&str] = &[
     "/shoal/v1/stacks/*/history",
     "/shoal/v1/summary",
     "/shoal/v1/tasks/*/exec/*/json",
+    "/shoal/v1/volumes",
     "/shoal/v1/whoami",
 ];
 

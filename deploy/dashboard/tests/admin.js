@@ -103,6 +103,7 @@ async function drainsAndActivates(page) {
   await visit(page, "nodes");
   await card(page, "All nodes").getByText("w1").click();
   await press(page, "Drain");
+  await see(page.getByRole("dialog"), /Volume rows.* of db can move/);
   await page.getByLabel("Deadline").fill("soon");
   await page.keyboard.press("Enter");
   await see(page.getByRole("alert"), "Invalid deadline");
@@ -111,6 +112,8 @@ async function drainsAndActivates(page) {
   await confirm(page, "Drain");
   await see(page, /^Drained$/);
   assert.equal(shoal("node ps -q --filter desired-state=running w1"), "");
+  shoal("node drain w1");
+  assert.equal(shoal("volume ls --cluster --format {{.Node}}"), "m1");
 
   await press(page, "Activate");
   await confirm(page, "Activate");
@@ -139,6 +142,7 @@ async function everyPageFitsAPhone(page) {
     [`stacks/${encodeURIComponent(MARKUP)}`]: card(page, "Services").getByText("stuck"),
     nodes: card(page, "All nodes"),
     [`nodes/${shoal("node ls -q --filter name=w1")}`]: card(page, "Memory in use"),
+    volumes: card(page, "All volumes").getByText("rows"),
     events: card(page, "Latest events").getByText("Task running"),
     audit: card(page, "Latest entries").getByText("drain"),
   };

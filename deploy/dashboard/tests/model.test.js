@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { describeAttributes } from "../web/model/changes.js";
 import { abridged, bytes } from "../web/model/format.js";
-import { concerns, healthOf } from "../web/model/health.js";
+import { concerns, healthOf, volumeHealth } from "../web/model/health.js";
 import { Lines } from "../web/model/lines.js";
 import { LogDecoder } from "../web/model/log.js";
 import { Tail } from "../web/model/tail.js";
@@ -95,4 +95,12 @@ test("sizes have three digits and a binary unit", () => {
 
 test("many warnings take one line", () => {
   assert.deepEqual([[], ["a"], [..."abcde"]].map(abridged), ["", "a", "a; b; and 3 more"]);
+});
+
+test("a volume is a problem if a service misses it, or it cannot move", () => {
+  const tone = (State = "", IsNeeded = true, MoveError = "") =>
+    volumeHealth({ State, IsNeeded, MoveError }).tone;
+  assert.deepEqual([tone("unavailable"), tone("unavailable", false)], ["bad", "idle"]);
+  assert.deepEqual([tone("in use"), tone("in use", true, "no space")], ["good", "warn"]);
+  assert.equal(tone("left behind"), "warn");
 });

@@ -16,13 +16,23 @@ import { SecurityPage } from "./pages/security.js";
 import { ServicePage } from "./pages/service.js";
 import { servicesPage } from "./pages/services.js";
 import { StacksPage } from "./pages/stacks.js";
+import { VolumesPage } from "./pages/volumes.js";
 import { href, loaded, notFound } from "./parts/basics.js";
 import { Dialogs } from "./parts/dialog.js";
 import { h, html } from "./parts/html.js";
 import { icon } from "./parts/icons.js";
 
 /** @type {import("./parts/icons.js").Icon[]} */
-const SECTIONS = ["overview", "services", "stacks", "nodes", "security", "events", "audit"];
+const SECTIONS = [
+  "overview",
+  "services",
+  "stacks",
+  "nodes",
+  "volumes",
+  "security",
+  "events",
+  "audit",
+];
 const CALLER_PAUSE_MS = 60_000;
 
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
@@ -79,6 +89,8 @@ function page(summary, section, id, tab) {
       const node = summary.Nodes.find((one) => one.ID === id);
       return node ? h(NodePage, { node }) : notFound("node", id);
     }
+    case "volumes":
+      return h(VolumesPage, null);
     case "security":
       return h(SecurityPage, null);
     case "events":

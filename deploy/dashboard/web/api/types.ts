@@ -49,6 +49,22 @@ export interface NodeUsage {
 export interface Drain {
   Deadline: string | null;
   Tasks: { Name: string; Message: string }[];
+  /** Absent in daemons up to 0.3. */
+  Volumes?: Volume[];
+}
+
+export interface Volume {
+  ID: string;
+  Name: string;
+  NodeID: string;
+  Node: string;
+  State: string;
+  Message: string;
+  Services: string[];
+  IsNeeded: boolean;
+  SizeBytes: number | null;
+  Move: { DoneBytes: number; TotalBytes: number } | null;
+  MoveError: string;
 }
 
 export interface Service {
@@ -205,6 +221,7 @@ export interface Answers {
   "/shoal/v1/nodes/*/drain": Drain;
   "/shoal/v1/nodes/*/tasks": Tasks;
   "/shoal/v1/nodes/*/usage": NodeUsage;
+  "/shoal/v1/nodes/*/volumes": { Volume: Volume; Obstacle: string }[];
   "/shoal/v1/services/*/history": Revision[];
   "/shoal/v1/services/*/tasks": Tasks;
   "/shoal/v1/services/*/usage": Usage;
@@ -212,6 +229,7 @@ export interface Answers {
   "/shoal/v1/stacks": Stack[];
   "/shoal/v1/stacks/*/history": StackRevision[];
   "/shoal/v1/summary": Summary;
+  "/shoal/v1/volumes?size=1": Volume[];
   "/shoal/v1/whoami": Caller;
 }
 

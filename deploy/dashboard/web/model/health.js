@@ -1,6 +1,6 @@
 // Shows and sorts the health that the managers report (manager/core/src/health.rs).
 
-/** @import { Node, Service, Stack, Summary } from "../api/types" */
+/** @import { Node, Service, Stack, Summary, Volume } from "../api/types" */
 import { capitalized, compareNames } from "./format.js";
 
 /** The most urgent tone comes first. */
@@ -49,6 +49,17 @@ export function healthOf({ Health }) {
 
 /** @param {Stack} stack */
 export const stackHealth = (stack) => outcome(stack.State, stack.Message);
+
+/** @type {Record<string, Tone>} */
+const VOLUME_TONES = { "in use": "good", moving: "busy", "left behind": "warn", ambiguous: "bad" };
+
+/** @param {Pick<Volume, "State" | "IsNeeded" | "MoveError">} volume */
+export function volumeHealth({ State, IsNeeded, MoveError }) {
+  const label = capitalized(State);
+  if (State === "unavailable" && IsNeeded) return health("bad", label);
+  if (State === "in use" && MoveError) return health("warn", label);
+  return health(VOLUME_TONES[State] ?? "idle", label);
+}
 
 /**
  * Sorts by urgency, and then by name.

@@ -9,7 +9,14 @@ import { table } from "../parts/table.js";
 const RECENT_EVENTS = 5;
 
 /** @type {Record<string, string>} */
-const PAST_TENSES = { create: "created", update: "updated", remove: "removed" };
+const PAST_TENSES = {
+  create: "created",
+  update: "updated",
+  remove: "removed",
+  "move-start": "began to move",
+  move: "moved",
+  "move-fail": "failed to move",
+};
 
 export function EventsPage() {
   const events = [...objectFeed.events.use(), ...taskFeed.events.use()];
@@ -65,6 +72,6 @@ function subject({ Type, Action, Actor }) {
 /** @param {ClusterEvent} event */
 function tone({ Action, Actor }) {
   const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
-  if (["failed", "rejected", "down", "vulnerable"].includes(state)) return "bad";
+  if (["failed", "rejected", "down", "vulnerable", "move-fail"].includes(state)) return "bad";
   return state === "running" ? "good" : "idle";
 }

@@ -1,9 +1,9 @@
 // One node, with its use of resources and its tasks.
 
 /** @import { Amount, Node } from "../api/types" */
-import { edit, post } from "../api/client.js";
+import { edit } from "../api/client.js";
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
-import { bytes, capitalized, cores, counted } from "../model/format.js";
+import { bytes, capitalized, cores } from "../model/format.js";
 import { healthOf, isProblem } from "../model/health.js";
 import {
   ago,
@@ -16,14 +16,13 @@ import {
   labels,
   link,
   loaded,
-  muted,
   notice,
   pageHeader,
 } from "../parts/basics.js";
-import { ask, field } from "../parts/dialog.js";
+import { ask } from "../parts/dialog.js";
 import { h, html } from "../parts/html.js";
-import { table } from "../parts/table.js";
 import { TaskTable } from "../parts/tasks.js";
+import { DrainProgress, drain } from "./drain.js";
 import { roleName } from "./nodes.js";
 
 const NEARLY_FULL = 0.85;
@@ -44,29 +43,11 @@ export function NodePage({ node }) {
       ],
     }),
     isProblem(health) && notice(health.tone, health.reason),
-    node.Availability === "drain" && node.Tasks > 0 && h(DrainProgress, { node }),
+    node.Availability === "drain" && h(DrainProgress, { node }),
     node.State === "ready" && h(Usage, { node }),
     loaded(tasks, (data) => h(TaskTable, { tasks: data, of: "node" })),
     card("Details", h(Details, { node })),
   ];
-}
-
-/** @param {Node} node */
-function drain({ ID, Name, Tasks }) {
-  ask({
-    title: `Drain ${Name}`,
-    text: `The node hands over ${counted(Tasks, "task")} and takes no new ones. Tasks that remain at the deadline are stopped.`,
-    fields: field("Deadline", {
-      required: false,
-      placeholder: "The cluster's default, or a time such as 5m",
-    }),
-    verb: "Drain",
-    done: `Draining ${Name}`,
-    run(value) {
-      const deadline = encodeURIComponent(value("Deadline"));
-      return post(`/shoal/v1/nodes/${ID}/drain${deadline && `?deadline=${deadline}`}`);
-    },
-  });
 }
 
 /** @param {Node} node */
@@ -78,19 +59,6 @@ function activate({ ID, Name }) {
     done: `Activated ${Name}`,
     run: () => edit({ Activate: { Node: ID } }),
   });
-}
-
-/** @param {{node: Node}} props */
-function DrainProgress({ node }) {
-  return loaded(useResource("/shoal/v1/nodes/*/drain", node.ID), ({ Tasks, Deadline }) =>
-    table({
-      title: "Drain",
-      rows: Tasks,
-      whenEmpty: "All tasks have left.",
-      aside: Deadline && muted(`Deadline: ${new Date(Deadline).toLocaleString()}`),
-      columns: { Task: (task) => task.Name, Progress: (task) => capitalized(task.Message) },
-    }),
-  );
 }
 
 /** @param {{node: Node}} props */
