@@ -2,7 +2,6 @@
 
 use anyhow::ensure;
 use shoal_tests::command::run_with_input;
-use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
@@ -39,14 +38,8 @@ fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Resu
     )?;
     converged(&lab, "m1", "web", "2/2")?;
     lab.ok("m1", "node update --availability pause m1")?;
-    let create = format!(
-        "service create -d --name db --stop-grace-period 1s --mount src=rows,dst=/data {NAME} sleep 1000"
-    );
-    let created = lab.own_cli("m1", &create)?;
-    ensure!(
-        created.err.contains("--volume-affinity required"),
-        "{created:?}"
-    );
+    let flags = "-l shoal.volume-affinity=preferred --mount src=rows,dst=/data";
+    lab.service("m1", "db", flags, &["sleep", "1000"])?;
     // Only the node knows that this volume is not on its disk.
     lab.ok(
         "w1",
@@ -96,11 +89,11 @@ fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Resu
     let places = "service ps db -f desired-state=running --format {{.Node}},{{.CurrentState}}";
     until_shown(&lab, places, "w1,Running")?;
 
+    // The data cannot move to a node with a namesake.
+    lab.ok("m1", "volume create rows")?;
+    crate::volumes::until_listed(&lab, "rows,m1,")?;
     let drained = lab.own_cli("m1", "node update --availability drain w1")?;
-    ensure!(
-        drained.err.contains("db.1 moves, but the data"),
-        "{drained:?}"
-    );
+    ensure!(drained.err.contains("without this data"), "{drained:?}");
     until_shown(&lab, "service ps db", "data stayed on w1")?;
     until_shown(
         &lab,

@@ -15,6 +15,7 @@ fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
         lab.ok(host, &format!("tag {} page:2", image::NAME))?;
     }
 
+    lab.ok("w1", "volume create rows")?;
     let script = format!("echo '{MARKUP}'; trap exit TERM; sleep 3600 & wait");
     let flags = "--replicas 2 -e KEY=hidden --update-monitor 1s --rollback-monitor 1s";
     lab.service("m1", "web", flags, &["sh", "-c", &script])?;
@@ -22,6 +23,13 @@ fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
         .ok()?;
     let flags = format!("--constraint node.labels.gpu==yes -l com.docker.stack.namespace={MARKUP}");
     lab.service("m1", "stuck", &flags, &["true"])?;
+    crate::volumes::until_listed(&lab, "rows,w1,unused")?;
+    lab.service(
+        "m1",
+        "db",
+        "--mount src=rows,dst=/data",
+        &["sh", "-c", &script],
+    )?;
 
     for route in ["summary", "services/web/tasks", "nodes/w1/tasks"] {
         let answer = lab.get("m1", &format!("/shoal/v1/{route}"))?.to_string();

@@ -71,4 +71,5 @@ mod stopped;
 mod survive;
 mod upgrade;
 mod users;
+mod volumes;
 mod why;

@@ -272,12 +272,9 @@ fn a_volume_of_compose_is_neither_missed_nor_removed_in_silence() -> anyhow::Res
     )?;
 
     let deployed = shop.run(&binary(), "deploy --resolve-image never shop")?;
-    ensure!(
-        deployed.err.contains("m1 has the volume shop_data"),
-        "{}",
-        deployed.err
-    );
+    ensure!(!deployed.err.contains("elsewhere"), "{}", deployed.err);
     deployed.ok()?;
+    crate::volumes::until_listed(&lab, "shop_data,m1,in use")?;
 
     lab.own_cli("m1", "compose -p shop down -v")?.ok()?;
     ensure!(lab.ok("m1", "volume ls -q")? == "shop_data");
