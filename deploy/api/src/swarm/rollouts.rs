@@ -144,7 +144,7 @@ pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Ans
     let remaining = progress(&cluster, node.id);
     json(&model::DrainStatus {
         is_drained: true,
-        is_stuck: is_stuck(node.drain, &remaining, &volumes),
+        is_stuck: is_stuck(&cluster, node.drain, &remaining, &volumes),
         volumes: measured.show_all(&cluster, &volumes),
         deadline: node.drain.map(|drain| drain.end().to_string()),
         tasks: remaining

@@ -110,7 +110,7 @@ fn step(volume: &ClusterVolume) -> Option<String> {
 fn obstacles(status: &DrainStatus, node: &str) -> String {
     let mut text = format!("{node} is not drained, because volumes cannot move:\n");
     for volume in &status.volumes {
-        text += &format!("  {}: {}\n", volume.name, volume.move_error);
+        text += &format!("  {}: {}\n", volume.name, cluster::line(volume).words);
     }
     format!(
         "{text}Remove the cause and drain again, or stop their tasks with \

@@ -7,6 +7,7 @@ use shoal_manager::ManagerHandle;
 use shoal_manager_core::drain::Step;
 use shoal_manager_core::mover::{Outlook, drain_outlook};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::volumes::{State, state};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{MoveCause, MoveFailure, Task, Volume};
 use shoal_proto::rollout::Drain;
@@ -40,8 +41,9 @@ fn obstacle(outlook: &Outlook) -> String {
     format!("cannot move, so its tasks {fate}: {reason}")
 }
 
-/// Returns whether a drain waits only for volumes that cannot move. The arguments are the remains of the drain.
+/// Returns whether a drain waits only for volumes that cannot move. The tasks and volumes are the remains of the drain.
 pub fn is_stuck(
+    store: &Store,
     drain: Option<Drain>,
     tasks: &[(&Arc<Task>, Step)],
     volumes: &[Arc<Volume>],
@@ -50,6 +52,7 @@ pub fn is_stuck(
     let stays = |step: &Step| !has_deadline && matches!(step, Step::Volume(_) | Step::Last);
     let cannot_move = |volume: &Arc<Volume>| {
         volume.moving.is_none() && volume.move_failure.as_ref().is_some_and(is_lasting)
+            || state(store, volume).0 == State::Unavailable
     };
 
     !volumes.is_empty()
@@ -65,9 +68,24 @@ fn is_lasting(failure: &MoveFailure) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shoal_manager_core::change::Change;
+    use shoal_proto::object::Node;
     use shoal_proto::time::Timestamp;
 
     use super::*;
+
+    fn with_node() -> Store {
+        let mut store = Store::new();
+        store
+            .apply(1, Timestamp::ZERO, &[Change::put(Node::default())])
+            .unwrap();
+        store
+    }
+
+    #[test]
+    fn the_volume_of_a_lost_node_is_not_awaited() {
+        assert!(is_stuck(&Store::new(), None, &[], &[Arc::default()]));
+    }
 
     fn failed(cause: MoveCause, tries: usize) -> Arc<Volume> {
         let failure = MoveFailure {
@@ -87,17 +105,18 @@ mod tests {
     fn a_drain_is_stuck_once_no_volume_has_a_prospect() {
         let refused = || failed(MoveCause::Drain, 0);
         assert!(is_stuck(
+            &with_node(),
             None,
             &[],
             &[refused(), failed(MoveCause::Drain, 3)]
         ));
-        assert!(!is_stuck(None, &[], &[]));
+        assert!(!is_stuck(&with_node(), None, &[], &[]));
         for hopeful in [
             Arc::default(),
             failed(MoveCause::Drain, 1),
             failed(MoveCause::User, 0),
         ] {
-            assert!(!is_stuck(None, &[], &[refused(), hopeful]));
+            assert!(!is_stuck(&with_node(), None, &[], &[refused(), hopeful]));
         }
     }
 
@@ -109,6 +128,7 @@ mod tests {
                 ..Drain::default()
             };
             is_stuck(
+                &with_node(),
                 Some(drain),
                 &[(&Arc::default(), step)],
                 &[failed(MoveCause::Drain, 0)],
