@@ -57,7 +57,10 @@ impl DrainArgs {
         let mut shown = DrainStatus::default();
         loop {
             let fetch = || context.client.get(&path).decode();
-            let status: DrainStatus = despite_outages("the drain", fetch).await?;
+            let mut status: DrainStatus = despite_outages("the drain", fetch).await?;
+            // For older clients, the tasks may repeat the volumes.
+            let volumes = HashSet::<&String>::from_iter(status.volumes.iter().map(|one| &one.id));
+            status.tasks.retain(|task| !volumes.contains(&task.id));
             if !status.is_drained {
                 return Err(fail(1, format!("the drain of {} was cancelled", self.node)));
             }

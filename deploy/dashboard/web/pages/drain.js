@@ -74,7 +74,10 @@ export function DrainProgress({ node }) {
   }, [isCopying]);
 
   return loaded(status, ({ Tasks, Volumes = [], Deadline }) => {
-    const rows = [...Volumes.map((one) => ({ ...one, Name: `Volume ${one.Name}` })), ...Tasks];
+    // For older clients, the tasks may repeat the volumes.
+    const ids = new Set(Volumes.map((one) => one.ID));
+    const tasks = Tasks.filter((task) => !ids.has(task.ID));
+    const rows = [...Volumes.map((one) => ({ ...one, Name: `Volume ${one.Name}` })), ...tasks];
     if (rows.length === 0) return null;
 
     return table({
