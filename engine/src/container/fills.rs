@@ -27,7 +27,9 @@ pub(super) fn fill(
         // Other nodes, and other volumes of this node, may lead to the same storage.
         let stage = Digest::of(format!("{} {}", inner.id, mount.volume).as_bytes()).hex();
         let path = Path::new(&mount.destination);
-        let copied = inner.snapshots.copy_up(id, path, directory, &stage[..16]);
+        let copied = inner
+            .snapshots
+            .copy_up(id, path, directory, &stage[..16], !mount.anonymous);
         copied.map_err(|failure| {
             let advice = format!("the option nocopy mounts {} without them", mount.volume);
             Failure::new(failure.kind, format!("{failure} ({advice})"))

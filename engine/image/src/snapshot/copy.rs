@@ -157,7 +157,7 @@ impl Copier<'_> {
 }
 
 /// Returns whether an error may mean that the file system lacks an operation.
-fn is_unsupported(error: &io::Error) -> bool {
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, NotSeekable, PermissionDenied, Unsupported};
     matches!(
         error.kind(),

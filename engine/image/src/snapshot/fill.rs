@@ -10,14 +10,15 @@
 //! the ticket goes first.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use shoal_engine_sys::fs::{self, Directory};
+use shoal_engine_sys::fs::{self, Directory, FileKind};
 use shoal_proto::error::Failure;
 
-use super::copy::{check_depth, copy_attributes, copy_contents};
+use super::copy::{check_depth, copy_attributes, copy_contents, is_unsupported};
 use super::{Snapshots, failed};
 
 /// Folder in the volume with the stages and their tickets.
@@ -31,6 +32,7 @@ impl Snapshots {
     /// directory itself. Copies nothing if the image has no directory at `path`, or if `volume` is not empty.
     ///
     /// `stage` is a name without dots. It must differ between callers that run at once, and be equal after a crash.
+    /// With `is_durable`, not even a loss of power leaves a part of the files.
     ///
     /// # Errors
     /// Fails if the container has no root file system or the disk cannot be written.
@@ -40,6 +42,7 @@ impl Snapshots {
         path: &Path,
         volume: &Path,
         stage: &str,
+        is_durable: bool,
     ) -> Result<(), Failure> {
         let failed = failed("copy the image's files into a volume", container);
         // A subpath may be a file, and a share may be closed to root.
@@ -59,7 +62,7 @@ impl Snapshots {
             {
                 Ok(())
             }
-            source => source.and_then(|source| fill(&source, &volume, stage)),
+            source => source.and_then(|source| fill(&source, &volume, stage, is_durable)),
         };
         Ok(filled.map_err(&failed)?)
     }
@@ -83,9 +86,9 @@ fn is_gone(error: &io::Error) -> bool {
     )
 }
 
-fn fill(source: &Directory, volume: &Directory, stage: &OsStr) -> io::Result<()> {
+fn fill(source: &Directory, volume: &Directory, stage: &OsStr, is_durable: bool) -> io::Result<()> {
     if !source.is_empty()? {
-        let staged = copy_to_stage(source, volume, stage);
+        let staged = copy_to_stage(source, volume, stage, is_durable);
         settle(volume, stage)?;
         match staged {
             // Another node was faster.
@@ -103,7 +106,12 @@ fn enter_or_make(parent: &Directory, name: &OsStr) -> io::Result<Directory> {
     }
 }
 
-fn copy_to_stage(source: &Directory, volume: &Directory, stage: &OsStr) -> io::Result<()> {
+fn copy_to_stage(
+    source: &Directory,
+    volume: &Directory,
+    stage: &OsStr,
+    is_durable: bool,
+) -> io::Result<()> {
     let stages = enter_or_make(volume, OsStr::new(STAGES))?;
     stages.create_file(&ticket(stage, PARTIAL), 0o600)?;
     stages.make_dir(stage, 0o700)?;
@@ -111,8 +119,50 @@ fn copy_to_stage(source: &Directory, volume: &Directory, stage: &OsStr) -> io::R
 
     // A volume with files must have its owner, also if the daemon ends now.
     copy_attributes(source, volume)?;
-    fs::sync_filesystem(&stages)?;
+    if is_durable {
+        flush(&stages.enter(stage)?)?;
+    }
     stages.rename(&ticket(stage, PARTIAL), &stages, &ticket(stage, WHOLE))
+}
+
+/// Waits until a tree is on the disk. A flush of the whole file system would hold up its other writers, such as raft.
+fn flush(stage: &Directory) -> io::Result<()> {
+    // All writes begin first, so that they share the commits of the journal.
+    visit(stage, 0, &mut |file| {
+        fs::begin_sync(file, 0, 0);
+        Ok(())
+    })?;
+    visit(stage, 0, &mut |file| file.sync_all())
+}
+
+/// Applies an operation to the regular files and the folders of a tree, as far as the storage supports it.
+fn visit(
+    folder: &Directory,
+    depth: usize,
+    apply: &mut impl FnMut(File) -> io::Result<()>,
+) -> io::Result<()> {
+    check_depth(depth)?;
+    let excuse = |error: io::Error| {
+        if is_unsupported(&error) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    };
+    for entry in folder.entries()? {
+        let name = &*entry.name;
+        match folder.stat(name)? {
+            Some(found) if found.is_dir() => visit(&folder.enter(name)?, depth + 1, apply)?,
+            Some(found) if found.kind == FileKind::File => {
+                folder
+                    .open_file(Path::new(name))
+                    .and_then(&mut *apply)
+                    .or_else(excuse)?;
+            }
+            _ => {}
+        }
+    }
+    apply(folder.as_fd().try_clone_to_owned()?.into()).or_else(excuse)
 }
 
 /// Moves the files of whole stages into the volume, and deletes the stages that nobody needs any more.
@@ -262,7 +312,7 @@ mod tests {
         let name = OsStr::new("system.posix_acl_default");
         fs::set_attribute(&volume, name, &acl).unwrap();
 
-        fill(&source, &volume, OsStr::new("own")).unwrap();
+        fill(&source, &volume, OsStr::new("own"), true).unwrap();
         let copied = volume.enter(OsStr::new("sub")).unwrap();
         assert!(
             fs::attributes(&copied)
@@ -273,6 +323,19 @@ mod tests {
     }
 
     #[test]
+    fn a_flush_reaches_each_file_and_folder_and_follows_no_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let inner = open_or_make(&folder.path().join("inner")).unwrap();
+        inner.create_file(OsStr::new("file"), 0o600).unwrap();
+        std::os::unix::fs::symlink("inner", folder.path().join("link")).unwrap();
+
+        let mut count = 0;
+        let mut sync = |file: File| file.sync_all().map(|()| count += 1);
+        visit(&Directory::open(folder.path()).unwrap(), 0, &mut sync).unwrap();
+        assert_eq!(count, 3);
+    }
+
+    #[test]
     fn a_failed_copy_leaves_the_volume_empty() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
@@ -280,7 +343,7 @@ mod tests {
         let source = Directory::open(&path("source")).unwrap();
         let volume = open_or_make(&path("volume")).unwrap();
 
-        let error = fill(&source, &volume, OsStr::new("own")).unwrap_err();
+        let error = fill(&source, &volume, OsStr::new("own"), true).unwrap_err();
         assert!(error.to_string().contains("nested"), "{error}");
         assert!(volume.is_empty().unwrap());
     }

@@ -258,7 +258,7 @@ fn volumes_are_filled_from_the_image() {
         // image (CVE-2022-23648).
         fixture
             .snapshots
-            .copy_up("c1", Path::new("/away"), &volume, "own")
+            .copy_up("c1", Path::new("/away"), &volume, "own", true)
             .unwrap();
         assert!(!stage.exists());
         let metadata = volume.metadata().unwrap();
@@ -273,7 +273,7 @@ fn volumes_are_filled_from_the_image() {
         std::fs::write(volume.join("one"), "mine").unwrap();
         fixture
             .snapshots
-            .copy_up("c1", Path::new("/data"), &volume, "own")
+            .copy_up("c1", Path::new("/data"), &volume, "own", true)
             .unwrap();
         assert_eq!(std::fs::read(volume.join("one")).unwrap(), b"mine");
         let other = fixture.host.path().join("other");
@@ -281,7 +281,7 @@ fn volumes_are_filled_from_the_image() {
         for path in ["/nothing", "/etc/config"] {
             fixture
                 .snapshots
-                .copy_up("c1", Path::new(path), &other, "own")
+                .copy_up("c1", Path::new(path), &other, "own", true)
                 .unwrap();
         }
         assert!(std::fs::read_dir(&other).unwrap().next().is_none());
@@ -431,7 +431,7 @@ fn an_image_may_have_only_an_empty_layer() {
         let volume = fixture.host.path().join("volume");
         std::fs::create_dir(&volume).unwrap();
         snapshots
-            .copy_up("c1", Path::new("/data"), &volume, "own")
+            .copy_up("c1", Path::new("/data"), &volume, "own", true)
             .unwrap();
         assert_eq!(volume.read_dir().unwrap().count(), 0);
     });
@@ -450,7 +450,7 @@ fn an_image_may_have_no_layer_at_all() {
         std::fs::create_dir(&volume).unwrap();
         fixture
             .snapshots
-            .copy_up("c1", Path::new("/etc"), &volume, "own")
+            .copy_up("c1", Path::new("/etc"), &volume, "own", true)
             .unwrap();
         assert!(volume.join("hosts").exists());
         let missing = Digest::of(b"missing");
