@@ -304,9 +304,18 @@ impl VolumeStore {
         discarded.map_err(|error| failed("forget", name, &error))
     }
 
-    /// Opens all closed volumes, and ends the protection from prunes. The marks stay, for a node that joins again.
+    /// Opens all closed volumes, and lets the hidden copies expire. The marks and the protection from prunes stay,
+    /// because tasks may wait until the node joins again.
     pub fn leave_cluster(&self) -> Result<(), Failure> {
-        let mut result = self.set_needs(Needs::default());
+        let copies = self.inner.copies();
+        let needed = copies.known.keys().filter(|name| copies.needs_volume(name));
+        let needs = Needs {
+            names: needed.cloned().collect(),
+            ..Needs::default()
+        };
+        drop(copies);
+
+        let mut result = self.set_needs(needs);
         for copy in self.copies() {
             if let (CopyState::Closed, Some(mark)) = (copy.state, copy.mark) {
                 result = result.and(self.open_copy(&copy, mark));

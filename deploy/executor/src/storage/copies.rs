@@ -140,7 +140,7 @@ impl VolumeDisk for EngineVolumes {
     }
 }
 
-/// Makes the volumes plain ones, after the node has left its cluster.
+/// Lets containers use all volumes, after the node has left its cluster.
 pub(crate) async fn release(store: &VolumeStore) {
     if let Err(failure) = blocking(store, VolumeStore::leave_cluster).await {
         tracing::warn!(%failure, "cannot release the volumes of the cluster");

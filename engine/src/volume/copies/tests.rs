@@ -343,7 +343,7 @@ fn a_user_sees_and_frees_hidden_copies() {
 }
 
 #[test]
-fn prunes_spare_needed_volumes_until_the_node_leaves() {
+fn prunes_spare_needed_volumes_even_after_the_node_has_left() {
     let mut node = Node::source();
     node.need("db");
     node.restart();
@@ -359,7 +359,9 @@ fn prunes_spare_needed_volumes_until_the_node_leaves() {
 
     node.need("db");
     node.store.leave_cluster().unwrap();
-    assert!(node.spared().is_empty());
+    node.restart();
+    assert_eq!(node.spared(), ["db"]);
+    node.store.remove("db", false).unwrap();
     assert_eq!(node.states(), [(Removed, OLD)]);
     node.store.drop_tombstone("db", OLD).unwrap();
     assert_eq!(node.states(), []);
