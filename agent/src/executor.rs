@@ -12,6 +12,7 @@ use shoal_proto::id::TaskId;
 use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task};
 use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::MountSet;
 
 use crate::assignments::NetworkView;
 use crate::volumes::VolumeDisk;
@@ -214,7 +215,12 @@ pub trait Controller: Send + 'static {
     /// Returns the names of the local volumes that the container mounts, with their templates expanded.
     fn volume_names(&self) -> Vec<String>;
 
-    /// Returns whether the volumes that look local in the task's spec are all on shared storage.
+    /// Returns the volumes that look local in the task's spec, but are on shared storage.
+    fn shared_mounts(&self) -> MountSet {
+        MountSet::default()
+    }
+
+    /// Returns whether all writable volumes are among these, which is all that older managers understand.
     fn has_shared_volumes(&self) -> bool {
         false
     }

@@ -319,6 +319,7 @@ fn report<C: Controller>(
         cause: life.cause,
         is_interrupted: life.is_interrupted,
         has_shared_volumes: controller.has_shared_volumes(),
+        shared_mounts: controller.shared_mounts(),
         ..TaskStatus::default()
     };
 

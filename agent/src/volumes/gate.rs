@@ -30,10 +30,14 @@ fn reason(view: &View, name: &str) -> Option<&'static str> {
     let records = view.orders.records.named(name);
     let visible = view.copies.visible(name);
     let is_closed = visible.is_some_and(|copy| copy.state == CopyState::Closed);
-    let mut reason = (is_closed || !records.is_empty())
+    let mut reason = (is_closed || records.iter().any(|record| record.duty != Duty::Keep))
         .then_some("the current copy is not on this node; see `shoal volume ls --cluster`");
 
-    for record in records {
+    // A new namesake would take the name from the volume that arrives.
+    let arriving = records
+        .iter()
+        .find(|record| visible.is_none() && matches!(record.duty, Duty::Receive(_)));
+    for record in arriving.map_or(records, std::slice::from_ref) {
         // The leader may have minted a new volume before it heard of the node's namesake, which then takes its place.
         let is_new = !is_closed && !view.copies.has_trace_of(record);
         reason = Some(match record.duty {

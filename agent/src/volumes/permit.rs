@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::volume::{CopyState, Duty, Mark, Transfer, VolumeRecord};
+use shoal_proto::volume::{CopyState, Duty, Transfer, VolumeRecord};
 use tokio::sync::watch;
 
 use super::state::VolumeState;
@@ -24,7 +24,6 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub struct ReadPermit {
     pub name: String,
-    pub mark: Mark,
     /// `None` if there is no limit.
     pub bytes_per_second: Option<u64>,
     request: Request,
@@ -64,7 +63,6 @@ impl Request {
             || !self.is_last_pass && copies.has(record, CopyState::Open);
         is_ready.then(|| ReadPermit {
             name: record.name.clone(),
-            mark: record.mark,
             bytes_per_second: transfer.bytes_per_second,
             request: self,
             state: receiver.clone(),

@@ -102,6 +102,7 @@ pub(super) fn needed(orders: &Orders) -> Needed {
         Duty::Hold { origin, is_needed } => {
             is_needed || matches!(origin, Origin::Copy { epoch } if epoch != record.mark.epoch)
         }
+        Duty::Keep => false,
         _ => true,
     });
     Needed {

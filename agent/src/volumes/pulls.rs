@@ -114,10 +114,7 @@ async fn pull_with_retries(
 ) -> Result<u64, Failure> {
     let mut pauses = PAUSES_SECONDS.into_iter().map(Duration::from_secs);
     while !cancel.is_cancelled() {
-        let result = match pass.transfer.peer_addr {
-            Some(_) => disk.pull(pass, cancel).await,
-            None => Err(Failure::unavailable("the source has reported no address")),
-        };
+        let result = disk.pull(pass, cancel).await;
         match (result, pauses.next()) {
             (Err(failure), Some(pause)) if failure.kind == ErrorKind::Unavailable => {
                 tracing::debug!(volume = pass.name, %failure, "cannot load a volume; trying again");

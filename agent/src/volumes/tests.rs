@@ -265,6 +265,26 @@ async fn a_closed_copy_without_a_record_stays_closed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kept_copy_stays_hidden_and_holds_no_task() {
+    let node = Node::with(vec![copy(1, Retired)]);
+    assert_eq!(node.order(Duty::Keep).await.copies, [copy(1, Retired)]);
+    assert!(node.gate().is_ok());
+    let needed = plan::needed(&Orders::new(1, [record(2, Duty::Keep)]));
+    assert!(needed.ids.contains(&ID) && needed.names.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_task_creates_a_namesake_of_an_arriving_volume() {
+    let node = Node::with(Vec::new());
+    let mut new = record(1, hold_from(Origin::New));
+    new.mark.id = OTHER;
+    let orders = Orders::new(1, [new, record(1, Duty::Receive(transfer(false)))]);
+    node.state.send_modify(|state| state.orders = Some(orders));
+    settle().await;
+    assert!(node.gate().unwrap_err().unwrap().ends_with("to this node"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_action_is_shown_and_repeated() {
     let node = Node::with(vec![copy(1, VERIFIED)]);
     *node.disk.is_full.lock() = true;

@@ -22,6 +22,7 @@ use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::{ContainerStatus, Task};
 use shoal_proto::spec::{PortConfig, PublishMode, RestartCondition};
 use shoal_proto::template::Values;
+use shoal_proto::volume::MountSet;
 
 use self::container_spec::create_request;
 use crate::images::claims::Claim;
@@ -83,7 +84,7 @@ pub(crate) struct TaskController {
     /// Whether this process has created the container.
     is_fresh: bool,
     ports: Vec<PortConfig>,
-    has_shared_volumes: bool,
+    shared_mounts: MountSet,
     has_told_delivery: bool,
     _claim: Claim,
 }
@@ -99,7 +100,7 @@ impl TaskController {
             id: String::new(),
             is_fresh: false,
             ports: Vec::new(),
-            has_shared_volumes: false,
+            shared_mounts: MountSet::default(),
             has_told_delivery: false,
             _claim: claim,
         }
@@ -125,12 +126,12 @@ impl TaskController {
         }
     }
 
-    /// A volume that cannot be inspected counts as local, which keeps the slot with its data.
     async fn read_volumes(&mut self) {
         let hostname = shoal_engine::options::host_name();
         let found =
-            crate::storage::volumes::are_shared(&self.shared.engine, &self.values(&hostname)).await;
-        self.has_shared_volumes = found == Ok(true);
+            crate::storage::volumes::shared_mounts(&self.shared.engine, &self.values(&hostname))
+                .await;
+        self.shared_mounts = found;
     }
 
     async fn create(&self) -> Result<String, Failure> {
@@ -450,7 +451,15 @@ impl Controller for TaskController {
     }
 
     fn has_shared_volumes(&self) -> bool {
-        self.has_shared_volumes
+        let container = &self.task.spec.container;
+        let mut mounts = container.named_volumes().enumerate();
+        container.has_local_volumes()
+            && mounts
+                .all(|(position, mount)| mount.read_only || self.shared_mounts.contains(position))
+    }
+
+    fn shared_mounts(&self) -> MountSet {
+        self.shared_mounts
     }
 }
 

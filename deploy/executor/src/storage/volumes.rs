@@ -1,9 +1,9 @@
 //! Finds out where the volumes of a task keep their data.
 
 use shoal_engine::Engine;
-use shoal_proto::error::Failure;
 use shoal_proto::spec::{MountKind, is_on_own_disk};
 use shoal_proto::template::Values;
+use shoal_proto::volume::MountSet;
 
 /// Returns the names of the task's volumes of the driver `local`. An invalid template later fails the task.
 pub(crate) fn local_names(values: &Values<'_>) -> Vec<String> {
@@ -15,20 +15,20 @@ pub(crate) fn local_names(values: &Values<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether the volumes that look local in the task's spec are all on shared storage: they were created
-/// there beforehand, or their plugin has the scope `global`.
-pub(crate) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<bool, Failure> {
-    let container = &values.task.spec.container;
-    for mount in container.local_volumes() {
-        let name = values
-            .expand(&mount.source)
-            .map_err(|error| Failure::internal(&error))?;
-        let volume = engine.volumes().inspect(&name).await?;
-        if volume.scope != "global"
-            && is_on_own_disk(&volume.driver, &volume.options.unwrap_or_default())
+/// Returns the volumes that look local in the task's spec, but were created on shared storage beforehand, or whose
+/// plugin has the scope `global`. A volume that cannot be inspected counts as local, which keeps the slot with its data.
+pub(crate) async fn shared_mounts(engine: &Engine, values: &Values<'_>) -> MountSet {
+    let mut shared = MountSet::default();
+    for (position, mount) in values.task.spec.container.named_volumes().enumerate() {
+        let Ok(name) = values.expand(&mount.source) else {
+            continue;
+        };
+        if let Ok(volume) = engine.volumes().inspect(&name).await
+            && (volume.scope == "global"
+                || !is_on_own_disk(&volume.driver, &volume.options.unwrap_or_default()))
         {
-            return Ok(false);
+            shared.insert(position);
         }
     }
-    Ok(container.has_local_volumes())
+    shared
 }
