@@ -7,6 +7,7 @@ pub(crate) mod moves;
 mod record;
 pub mod report;
 pub(crate) mod sharers;
+pub(crate) mod slots;
 mod state;
 mod wait;
 
@@ -15,6 +16,7 @@ use shoal_proto::object::{OtherCopy, Volume};
 
 pub(crate) use self::record::record;
 pub use self::record::records;
+pub(crate) use self::state::explain_left;
 pub use self::state::{State, left_by, services, state};
 pub(crate) use self::wait::wait_for;
 pub use self::wait::{Reason, Wait, wait_of};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Task, Volume};
+use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
 use super::{is_of_job, present};
@@ -79,7 +80,11 @@ pub fn awaited_volumes(store: &Store, node: NodeId) -> Vec<&Arc<Volume>> {
 
     let groups = Group::all_on(store, node, &Unplaced::of(store)).into_iter();
     let leaving = groups.filter(|group| {
-        group.moving().is_some() || holds_tasks(store, &group.volumes, group.affinity())
+        let affinity = match group.affinity() {
+            VolumeAffinity::Follow if group.is_surplus(store) => VolumeAffinity::Preferred,
+            affinity => affinity,
+        };
+        group.moving().is_some() || holds_tasks(store, &group.volumes, affinity)
     });
     let is_in_transit = |volume: &&Arc<Volume>| {
         !volume.is_confirmed()

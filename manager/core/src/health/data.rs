@@ -7,7 +7,8 @@ use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume};
 
 use super::{Condition, Health};
 use crate::store::Store;
-use crate::volumes::{Reason, left_by, wait_of};
+use crate::volumes::slots::is_surplus;
+use crate::volumes::{Reason, explain_left, left_by, wait_of};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataFault {
@@ -98,19 +99,13 @@ impl<'a> DataTrouble<'a> {
         let Volume {
             name, node_name, ..
         } = volume;
-        let user = volume.users.iter().find(|user| user.usage == Usage::Left)?;
-        let command = format!("shoal volume use {name} {node_name}");
+        let (message, advice) = explain_left(volume)?;
         Some(Self {
             volume,
             fault: DataFault::Left,
-            message: format!(
-                "{} has started without its data, which stayed in the volume {name} on {node_name}",
-                user.service
-            ),
-            advice: format!(
-                "return to the data with `{command}`, or give it up with `shoal volume forget {name} {node_name}`"
-            ),
-            command,
+            message,
+            advice,
+            command: format!("shoal volume use {name} {node_name}"),
         })
     }
 
@@ -121,7 +116,8 @@ impl<'a> DataTrouble<'a> {
         let failure = volume
             .move_failure
             .as_ref()
-            .filter(|_| volume.moving.is_none())?;
+            .filter(|_| volume.moving.is_none())
+            .filter(|failure| failure.cause == MoveCause::User || !is_surplus(store, volume))?;
         let target = failure
             .targets
             .last()

@@ -197,7 +197,7 @@ impl Mover<'_, '_> {
         let is_due = has_reached(group, moving, &MoveProgress::CaughtUp)
             && is_responsive(store, group.node)
             && is_responsive(store, moving.to)
-            && self.may_stop(group);
+            && self.may_stop(group, moving.to);
         let lacks_image = || {
             images(store, group)
                 .iter()
@@ -215,7 +215,9 @@ impl Mover<'_, '_> {
     /// Returns whether all tasks have ended. Fails if one is overdue.
     fn have_ended(&mut self, group: &Group<'_>, moving: &VolumeMove) -> Result<bool, String> {
         let placed = group.members.iter().flat_map(Member::placed);
-        let limits = placed.map(|task| (grace(task).saturating_add(task.stop_delay()), task));
+        let limits = placed
+            .chain(group.outsiders.iter().copied())
+            .map(|task| (grace(task).saturating_add(task.stop_delay()), task));
         let Some((limit, task)) = limits.max_by_key(|(limit, _)| *limit) else {
             return Ok(true);
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Standing, Task, Volume};
-use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::volume::Storage;
 
 use crate::scheduler::{Arrival, Targets};
@@ -42,7 +42,7 @@ fn arrival(store: &Store, member: &Member<'_>) -> Arrival {
 }
 
 /// Fails if a group can move to no node at all. With `is_drain`, the tasks of replicated services that do not follow
-/// the volumes are no obstacle, because they leave by themselves.
+/// the volumes are no obstacle, because they have to leave anyway.
 pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> Result<(), String> {
     check_release(store, group.node)?;
     for volume in &group.volumes {
@@ -125,13 +125,6 @@ pub(super) fn is_responsive(store: &Store, node: NodeId) -> bool {
         .is_some_and(|node| node.status.is_responsive())
 }
 
-fn takes_tasks(store: &Store, id: NodeId) -> bool {
-    is_responsive(store, id)
-        && store
-            .node(id)
-            .is_some_and(|node| node.spec.availability == Availability::Active)
-}
-
 /// Fails if a node cannot take the volumes of a group, whatever its tasks need.
 fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String> {
     check_release(store, to)?;
@@ -142,11 +135,13 @@ fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String
         ));
     }
 
+    // The target of a running move holds its tasks back, so they create no namesake.
+    let is_target = group.moving().is_some_and(|moving| moving.to == to);
     for volume in &group.volumes {
         let name = &volume.name;
         let is_used = |other: &Arc<Volume>| {
             other.standing != Standing::Blank
-                || store.tasks_of_volume(other).any(|task| is_alive(task))
+                || !is_target && store.tasks_of_volume(other).any(|task| is_alive(task))
         };
         if !store.has_place_for(name, to)
             || store.volume_at(name, to).is_some_and(is_used)
@@ -169,7 +164,7 @@ pub(super) fn check_target(
     group: &Group<'_>,
     to: NodeId,
 ) -> Result<(), String> {
-    if !takes_tasks(store, to) {
+    if !store.takes_tasks(to) {
         return Err(format!("{} is not ready and active", store.node_name(to)));
     }
     check_disk(store, group, to)?;
@@ -197,7 +192,7 @@ pub(super) fn find_target(
     let others = store
         .nodes()
         .map(|node| node.id)
-        .filter(|id| *id != group.node && takes_tasks(store, *id));
+        .filter(|id| *id != group.node && store.takes_tasks(*id));
     let (able, unable): (Vec<_>, Vec<_>) =
         others.partition(|id| check_disk(store, group, *id).is_ok());
     let arrivals = arrivals(store, group);

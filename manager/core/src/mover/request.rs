@@ -42,6 +42,8 @@ pub fn drain_outlook(store: &Store, node: NodeId, now: Timestamp) -> Vec<Outlook
         };
         if let Ok(to) = target {
             targets.reserve(to, &arrivals(store, group));
+        } else if group.is_surplus(store) {
+            continue;
         }
 
         let affinity = group.affinity();

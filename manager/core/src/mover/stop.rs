@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
 use shoal_proto::rollout::{Move, MoveReason};
 use shoal_proto::task_state::TaskState;
 
@@ -12,11 +14,20 @@ use crate::volumes::moves::{Group, Member};
 
 impl Mover<'_, '_> {
     /// Returns whether all services can spare the group's tasks now.
-    pub(super) fn may_stop(&mut self, group: &Group<'_>) -> bool {
+    pub(super) fn may_stop(&mut self, group: &Group<'_>, to: NodeId) -> bool {
         let mut services = group
             .members
             .chunk_by(|a, b| a.key.service == b.key.service);
-        group.outsiders.is_empty() && services.all(|slots| self.can_spare(slots))
+        group.outsiders.iter().all(|task| self.is_held_up(task, to))
+            && services.all(|slots| self.can_spare(slots))
+    }
+
+    /// Returns whether an outsider cannot leave before the volumes, because a replacement waits for them on the target.
+    fn is_held_up(&self, task: &Task, to: NodeId) -> bool {
+        let service = self.store.service(task.service_id);
+        let mut on_target = self.store.tasks_of_service_on(task.service_id, to);
+        service.is_some_and(|service| !service.spec.mode.is_job())
+            && on_target.any(|next| is_runnable(next) && next.status.state < TaskState::Running)
     }
 
     /// A job would lose its work, so it finishes first.
@@ -42,6 +53,9 @@ impl Mover<'_, '_> {
 
     /// Gives each slot a successor, whatever its restart policy is. The waiting task of an update serves as one.
     pub(super) fn stop_tasks(&mut self, group: &Group<'_>) {
+        for task in group.outsiders.iter().filter(|task| is_runnable(task)) {
+            self.draft.set_desired(task, TaskState::Shutdown);
+        }
         for member in &group.members {
             let Member { service, key, .. } = *member;
             if let Some(old) = member

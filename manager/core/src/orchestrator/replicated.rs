@@ -1,11 +1,10 @@
 //! Replicated services: a fixed number of slots.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Slot, Task, Usage};
+use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 
 use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
@@ -16,6 +15,7 @@ use crate::scheduler::spread_value;
 use crate::slot::{Freshness, Origin, Slots, Source, fill, is_finished, is_runnable, newest};
 use crate::store::Store;
 use crate::update;
+use crate::volumes::slots::{eldest_slot, slots_with_data};
 
 /// Number of changes in a plan from which large services get their tasks in the next pass. A plan holds a copy of each
 /// new task, and no other work is planned until all of them are stored.
@@ -81,38 +81,6 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
             remove(draft, slot, replicas);
         }
     }
-}
-
-/// Returns the numbers of the slots that have volumes on some node. The slot that was removed last has the newest
-/// data, so it comes first.
-fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
-    if !service.spec.follows_volumes() {
-        return Vec::new();
-    }
-
-    let homes = store.homes_of_service(service.id);
-    let mut slots = Vec::from_iter(homes.map(|(slot, home)| (home.vacated.map(Reverse), slot)));
-    let name = service.spec.name.as_str();
-    let mounts = &service.spec.task.container.mounts;
-    // A removed service of the same name may have had other volumes.
-    let is_mounted = |name: &str| {
-        mounts
-            .iter()
-            .any(|one| one.source == name || one.source.contains("{{"))
-    };
-    let volumes = store
-        .volumes_of_service(name)
-        .filter(|volume| is_mounted(&volume.name));
-    for user in volumes.flat_map(|volume| &volume.users) {
-        match user.usage {
-            _ if *user.service != *name || user.slot == 0 => {}
-            Usage::Using => slots.push((None, user.slot)),
-            Usage::Vacated(version) => slots.push((Some(Reverse(version)), user.slot)),
-            Usage::Arriving | Usage::Unmounted | Usage::Left => {}
-        }
-    }
-    slots.sort_unstable();
-    slots.into_iter().map(|(_, number)| number).collect()
 }
 
 fn was_sent_away(task: &Task) -> bool {
@@ -186,6 +154,13 @@ fn surplus<'a>(
     let kept = usize::try_from(replicas).unwrap_or(usize::MAX);
     if withholds_spec(service) && (is_paused(service) || canaries(service).is_some()) {
         prefer_old(store, service, &mut order);
+    }
+    if let Some(eldest) = eldest_slot(
+        store,
+        service,
+        order.iter().map(|slot| slot.key.slot.number()),
+    ) {
+        order.sort_by_key(|slot| slot.key.slot.number() != eldest);
     }
     order
         .into_iter()

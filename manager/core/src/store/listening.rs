@@ -15,7 +15,14 @@ use crate::change::Object;
 
 /// Returns whether the only news of a report is that a running task listens.
 pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
-    let lasting = |status: &TaskStatus| (status.state, status.cause, status.has_shared_volumes);
+    let lasting = |status: &TaskStatus| {
+        (
+            status.state,
+            status.cause,
+            status.has_shared_volumes,
+            status.shared_mounts,
+        )
+    };
     new.listens
         && old.state == TaskState::Running
         && lasting(old) == lasting(new)

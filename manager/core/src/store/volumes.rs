@@ -38,6 +38,7 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
         ..volume.clone()
     };
     next.copies.retain(|other| other.node != copy.node);
+    next.retired.take_if(|other| other.node == copy.node);
     next
 }
 
@@ -97,6 +98,9 @@ impl Store {
         let order = |volume: &Volume| (volume.node, volume.epoch, volume.origin);
         let same = before.as_ref().filter(|old| order(old) == order(&after));
         after.ordered_in = same.map_or(self.version, |old| old.ordered_in);
+        let uses = |user: &VolumeUser| user.slot != 0 && user.usage == Usage::Using;
+        let used = before.as_ref().filter(|old| old.users.iter().any(uses));
+        after.used_since = used.map_or(self.version, |old| old.used_since);
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if self.node(after.node).is_some() {
             after.node_name = self.node_name(after.node).into();
@@ -139,6 +143,7 @@ impl Store {
         for mut volume in Vec::from_iter(self.volumes_involving(node).map(|one| Volume::clone(one)))
         {
             volume.copies.retain(|copy| copy.node != node);
+            volume.retired.take_if(|copy| copy.node == node);
             let heirs = Vec::from_iter(
                 volume
                     .copies

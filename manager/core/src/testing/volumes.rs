@@ -77,6 +77,7 @@ impl Disks {
     pub(super) fn allow(&self, store: &Store, task: &Task, node: NodeId) -> bool {
         let names = store.volume_names(task, node);
         let mut needed = records(store, node)
+            .filter(|record| record.duty != Duty::Keep)
             .filter(|record| names.iter().any(|(name, _)| *name == record.name));
         needed.all(|record| {
             self.copies
@@ -93,7 +94,9 @@ impl Disks {
         let is_mounted = store
             .tasks_of_volume(volume)
             .any(|task| task.desired_state <= TaskState::Running);
-        if origin == Origin::Unmarked || origin == Origin::New && is_mounted {
+        let is_arriving = records(store, node)
+            .any(|other| other.name == record.name && matches!(other.duty, Duty::Receive(_)));
+        if origin == Origin::Unmarked || origin == Origin::New && is_mounted && !is_arriving {
             let copy = DiskCopy {
                 mark: record.mark,
                 state: CopyState::Open,

@@ -9,6 +9,7 @@ use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Origin;
 
+use super::wait::last_resort;
 use super::{next_epoch, promoted};
 use crate::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
 use crate::constraint::all_match;
@@ -58,7 +59,13 @@ fn current_on(store: &Store, name: &str, node: NodeId) -> Result<Volume, Failure
         .volumes_named(name)
         .filter(|_| store.has_place_for(name, node))
     {
-        if let Some(copy) = volume.copies.iter().find(|copy| copy.node == node) {
+        let retired = last_resort(store, volume);
+        if let Some(copy) = volume
+            .copies
+            .iter()
+            .chain(&retired)
+            .find(|copy| copy.node == node)
+        {
             return Ok(promoted(store, volume, *copy, false));
         }
     }

@@ -4,6 +4,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{MovePhase, Standing, Volume, VolumeMove};
 use shoal_proto::volume::{Duty, Origin, Transfer, VolumeRecord};
 
+use super::wait::last_resort;
 use crate::store::Store;
 
 pub fn records(store: &Store, node: NodeId) -> impl Iterator<Item = VolumeRecord> {
@@ -21,6 +22,7 @@ pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<Vol
     let duty = match incoming {
         Some(moving) => Duty::Receive(transfer(store, moving, volume.node)),
         None if volume.node == node => duty_of_holder(store, volume),
+        None if last_resort(store, volume).is_some_and(|copy| copy.node == node) => Duty::Keep,
         None => duty_of_other(volume, node)?,
     };
     Some(VolumeRecord {

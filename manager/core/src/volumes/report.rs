@@ -46,7 +46,11 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
     let disk = Disk::new(store, node, report);
     let marks = disk.visible.values().filter_map(|copy| copy.mark);
     let involved = store.volumes_involving(node).map(|volume| volume.id);
-    let ids = BTreeSet::from_iter(involved.chain(marks.map(|mark| mark.id)));
+    let ids = BTreeSet::from_iter(
+        involved
+            .chain(marks.map(|mark| mark.id))
+            .chain(disk.hidden.keys().copied()),
+    );
     let mut known = Vec::from_iter(ids.into_iter().filter_map(|id| store.volume(id)));
     // An inherited volume replaces a new namesake, which cannot be changed afterwards.
     known.sort_by_key(|volume| volume.node != node);
@@ -62,17 +66,8 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
             Some(next) if next == **volume => {}
             Some(next) => changes.push(Change::update(next)),
             None => {
-                let expect = Expect::Version(volume.meta.version);
-                changes.push(Change::Delete {
-                    key: ObjectKey::Volume(volume.id),
-                    expect,
-                });
-                if let Some(mut new) = disk.visible.get(&*volume.name).and_then(|copy| adopt(copy))
-                {
-                    new.users.clone_from(&volume.users);
-                    new.stack.clone_from(&volume.stack);
-                    changes.push(Change::create(new));
-                }
+                let new = disk.visible.get(&*volume.name).and_then(|copy| adopt(copy));
+                changes.extend(replace(volume, new));
             }
         }
     }
@@ -85,8 +80,27 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
     let new = unknown
         .filter_map(|copy| adopt(copy))
         .take(room.min(MAX_CHANGES));
-    changes.extend(new.map(Change::create));
+    for volume in new {
+        match disk.before_restore(&volume.name) {
+            Some(old) => changes.extend(replace(old, Some(volume))),
+            None => changes.push(Change::create(volume)),
+        }
+    }
     changes
+}
+
+/// Deletes a volume. Its successor, if there is one, gets its users.
+fn replace(old: &Volume, new: Option<Volume>) -> impl Iterator<Item = Change> {
+    let delete = Change::Delete {
+        key: ObjectKey::Volume(old.id),
+        expect: Expect::Version(old.meta.version),
+    };
+    let new = new.map(|new| Volume {
+        users: old.users.clone(),
+        stack: old.stack.clone(),
+        ..new
+    });
+    [delete].into_iter().chain(new.map(Change::create))
 }
 
 fn is_valid(copy: &CopyReport) -> bool {
@@ -158,6 +172,17 @@ impl<'a> Disk<'a> {
         self.hidden.get(&volume.id).map_or(&[], Vec::as_slice)
     }
 
+    fn retired_of(&self, volume: &Volume) -> Option<OtherCopy> {
+        let mut hidden = self.hidden_of(volume).iter();
+        let (epoch, _) =
+            hidden.find(|(epoch, state)| *state == CopyState::Retired && *epoch < volume.epoch)?;
+        self.copy_of(volume).is_none().then_some(OtherCopy {
+            node: self.node,
+            epoch: *epoch,
+            is_source: true,
+        })
+    }
+
     /// Returns the volume as the report shows it; `None` if it is gone.
     fn review(&self, volume: &Volume) -> Option<Volume> {
         let mut next = volume.clone();
@@ -215,6 +240,12 @@ impl<'a> Disk<'a> {
         let namesake = self.visible.get(&*volume.name).map(|copy| copy.mark);
         let Origin::Copy { epoch: expected } = volume.origin else {
             let is_new = volume.origin == Origin::New;
+            if !is_new && namesake.is_none() && self.store.is_awaited(&volume) {
+                return Some(Volume {
+                    is_missing: true,
+                    ..volume
+                });
+            }
             let stays = match namesake {
                 None => is_new && !volume.users.is_empty(),
                 Some(None) => true,
@@ -246,6 +277,10 @@ impl<'a> Disk<'a> {
 
     /// Reviews a volume that belongs to another node.
     fn review_other(&self, mut volume: Volume) -> Volume {
+        let elsewhere = volume.retired.filter(|copy| copy.node != self.node);
+        let retired = self.retired_of(&volume).into_iter().chain(elsewhere);
+        volume.retired = retired.max_by_key(|copy| copy.epoch);
+
         let Some((_, epoch)) = self.copy_of(&volume) else {
             volume.copies.retain(|copy| copy.node != self.node);
             return volume;
@@ -303,6 +338,18 @@ impl<'a> Disk<'a> {
             .node(volume.node)
             .is_none_or(|old| is_restored && !old.status.is_responsive());
         is_vacant && !has_rival && store.has_place_for(&volume.name, self.node)
+    }
+
+    /// Returns the volume that a restored manager had under its former id. A backup of level 3 knows no marks, so the
+    /// name of the node has to tell the machine.
+    fn before_restore(&self, name: &str) -> Option<&'a Volume> {
+        let store = self.store;
+        store.node(self.node)?.manager.as_ref()?;
+        let formers = store.cluster()?.recovery.as_ref()?.former_managers.keys();
+        formers
+            .filter_map(|former| Some(&**store.volume_at(name, *former)?))
+            .filter(|old| old.origin == Origin::Unmarked && self.inherits(old))
+            .find(|old| *old.node_name == store.node_name(self.node))
     }
 
     fn progress(&self, volume: &Volume) -> Option<MoveProgress> {

@@ -21,9 +21,6 @@ pub enum State {
 
 /// Returns the state of a volume, and a text with reason and cure if a user has to act.
 pub fn state(store: &Store, volume: &Volume) -> (State, String) {
-    let Volume {
-        name, node_name, ..
-    } = volume;
     let explained =
         |state, reason: Reason| (state, format!("{reason}: {}", reason.cure(store, volume)));
     if volume.moving.is_some() {
@@ -32,13 +29,8 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
     if volume.standing == Standing::InDoubt {
         return explained(State::Ambiguous, Reason::InDoubt);
     }
-    if let Some(user) = volume.users.iter().find(|user| user.usage == Usage::Left) {
-        let message = format!(
-            "{} has started elsewhere without this data: return to it with `shoal volume use {name} {node_name}`, \
-             or give it up with `shoal volume forget {name} {node_name}`",
-            user.service
-        );
-        return (State::LeftBehind, message);
+    if let Some((fact, cure)) = explain_left(volume) {
+        return (State::LeftBehind, format!("{fact}: {cure}"));
     }
 
     match Reason::of_absence(store, volume.node).or(Reason::of_copy(volume)) {
@@ -50,6 +42,23 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
             None => (State::InUse, String::new()),
         },
     }
+}
+
+/// Returns the fact and the cure if a slot has left the volume behind.
+pub(crate) fn explain_left(volume: &Volume) -> Option<(String, String)> {
+    let Volume {
+        name, node_name, ..
+    } = volume;
+    let user = volume.users.iter().find(|user| user.usage == Usage::Left)?;
+    let fact = format!(
+        "{} has started without its data, which stayed in the volume {name} on {node_name}",
+        user.service
+    );
+    let cure = format!(
+        "return to the data with `shoal volume use {name} {node_name}`, \
+         or give it up with `shoal volume forget {name} {node_name}`"
+    );
+    Some((fact, cure))
 }
 
 /// Number of namesakes up to which a list marks them as ambiguous. Each mark costs a look at all of them, and the

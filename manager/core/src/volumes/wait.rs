@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, Standing, Task, Volume};
+use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, Volume};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
@@ -107,8 +107,19 @@ impl Reason {
             (Self::NodeDown, _) => "bring the node back".to_owned(),
             _ => format!("name a node that has the data with `shoal volume use {name} NODE`"),
         };
-        format!("{first}, or give up the data with `shoal volume forget {name} {node_name}`")
+        let older = last_resort(store, volume).map_or(String::new(), |copy| {
+            let node = store.node_name(copy.node);
+            format!(", return to the older data on {node} with `shoal volume use {name} {node}`")
+        });
+        format!("{first}{older}, or give up the data with `shoal volume forget {name} {node_name}`")
     }
+}
+
+/// Returns the retired copy of a volume whose current copy may be lost.
+pub(super) fn last_resort(store: &Store, volume: &Volume) -> Option<OtherCopy> {
+    let retired = volume.retired?;
+    let is_lost = volume.is_missing || Reason::of_absence(store, volume.node).is_some();
+    (is_lost && volume.standing != Standing::Forgotten).then_some(retired)
 }
 
 impl Wait<'_> {

@@ -254,3 +254,45 @@ fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
     site.world.lose(1);
     site.waits(first, "the node is down");
 }
+
+#[test]
+fn scaling_up_and_down_keeps_the_data_of_the_single_replica() {
+    let (mut site, db) = Site::with(single("db"));
+    site.world.scale(db, 3);
+    site.run();
+    site.world.lose(1);
+    site.world.scale(db, 1);
+    site.run();
+    site.world.back(1);
+    assert_eq!(site.place(db), "n1");
+}
+
+#[test]
+fn the_volumes_that_a_spreading_reader_has_made_are_not_ambiguous() {
+    let mut site = Site::new(2);
+    site.start(mounting(global("proxy"), &["rows:ro"]));
+    site.disk(1).push(unmarked("rows"));
+    site.disk(2).push(unmarked("rows"));
+    site.run();
+    let writer = site.start(single("writer"));
+    assert_eq!(site.place(writer), "n1");
+}
+
+#[test]
+fn a_task_tells_which_of_its_volumes_are_shared() {
+    let mut site = Site::new(1);
+    let db = site.world.create(mounting(single("db"), &["media:ro"]));
+    site.world.run();
+    let task = site.world.running(db).remove(0);
+    let mut status = task.status.clone();
+    status.shared_mounts.insert(1);
+    let report = shoal_proto::control::Report::Task {
+        node: node(1),
+        id: task.id,
+        status,
+    };
+    site.world
+        .request(ControlRequest::Report(vec![report]))
+        .unwrap();
+    assert_eq!(site.world.store.ties(&task).volumes, [&site.rows(1)]);
+}

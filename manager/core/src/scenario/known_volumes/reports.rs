@@ -4,6 +4,7 @@ use shoal_proto::object::ManagerMember;
 
 use super::*;
 use crate::recovery::{self, Survivor};
+use crate::store::newer::raise;
 use crate::testing::global;
 use crate::volumes::report::MAX_VOLUMES;
 
@@ -192,4 +193,71 @@ fn in_long_runs_a_node_adds_a_limited_number_of_volumes() {
         site.report(1, 0, copies.clone());
     }
     assert_eq!(site.world.store.volumes().len(), MAX_VOLUMES);
+}
+
+#[test]
+fn the_heir_of_a_removed_node_gets_a_new_record_so_that_its_reports_count() {
+    let (mut site, _) = Site::with(single("db"));
+    site.world.lose(1);
+    site.copy_to(2, 0);
+    site.run();
+    let before = site.told[&node(2)].clone();
+    site.remove_node(1);
+    site.run();
+    assert_ne!(site.told[&node(2)], before);
+}
+
+#[test]
+fn a_retired_copy_is_kept_and_offered_only_while_the_current_one_is_lost() {
+    let (mut site, db) = Site::with(single("db"));
+    site.copy_to(2, 0);
+    site.run();
+    site.choose(2).unwrap();
+    site.disk(1)[0].state = CopyState::Retired;
+    assert_eq!(site.place(db), "n2");
+    assert_eq!(site.duties(1), []);
+    assert!(site.choose(1).is_err());
+
+    site.world.lose(2);
+    site.waits(db, "the older data on n1");
+    assert_eq!(site.duties(1), [Duty::Keep]);
+    site.choose(1).unwrap();
+    site.disk(1)[0].state = CopyState::Open;
+    assert_eq!(site.place(db), "n1");
+    assert!(site.rows(1).is_confirmed());
+    assert_eq!(site.duties(2), [Duty::Close]);
+}
+
+/// Returns a restored cluster of level 3 that has just risen. Its database ran on n1, and only n2 has a volume.
+fn restored_from_level_3(survivor: u128) -> (Site, ServiceId) {
+    let mut site = Site::with_level(1, 3);
+    let db = site.start(with_affinity(single("db"), VolumeAffinity::Required));
+    site.world.make_manager(1);
+    site.world.add_node(2);
+    site.disk(2).push(unmarked("rows"));
+    site.recover_on(survivor);
+    site.world.apply(&raise(&site.world.store, LEVEL));
+    (site, db)
+}
+
+#[test]
+fn a_restored_home_whose_data_has_moved_away_does_not_start_empty() {
+    let (mut site, db) = restored_from_level_3(1);
+    site.run();
+    site.crash(db);
+    site.waits(db, "the volume is missing");
+    site.choose(2).unwrap();
+    assert_eq!(site.place(db), "n2");
+}
+
+#[test]
+fn a_restored_manager_finds_its_unmarked_volume_only_on_the_same_machine() {
+    let (mut site, db) = restored_from_level_3(2);
+    site.waits(db, "the node is down");
+
+    let (mut site, db) = restored_from_level_3(2);
+    site.world.change_node(2, |node| {
+        node.description.as_mut().unwrap().hostname = "n1".into()
+    });
+    assert_eq!(site.place(db), "n2");
 }

@@ -1,14 +1,15 @@
 use std::time::Duration;
 
 use shoal_proto::object::{Cluster, MovePhase};
-use shoal_proto::spec::{Availability, ServiceMode, UpdateConfig};
+use shoal_proto::spec::{Availability, ServiceMode, UpdateConfig, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use super::{PHASES, Site, mounting, never_restart, node, prefer};
 use crate::change::Change;
 use crate::drain::{awaited_volumes, progress};
+use crate::health::DataTrouble;
 use crate::mover::drain_outlook;
-use crate::testing::{Link, global};
+use crate::testing::{Link, global, with_task};
 
 #[test]
 fn a_node_is_drained_when_the_target_has_confirmed_its_volumes() {
@@ -138,4 +139,41 @@ fn a_task_runs_on_until_a_target_appears() {
     site.reach(MovePhase::Copying);
     assert_eq!(site.failure(), "");
     assert_eq!(site.after(0), "n3");
+}
+
+#[test]
+fn only_the_first_of_the_removed_slots_holds_a_drain_that_it_cannot_follow() {
+    for (replicas, drained, awaited) in [(1, 2, 0), (0, 2, 0), (0, 1, 1)] {
+        let mut site = Site::new();
+        for count in [2, replicas] {
+            site.world.scale(site.db, count);
+            site.world.run();
+        }
+        site.world.availability(drained, Availability::Drain);
+        site.after(0);
+        let store = &site.world.store;
+        assert_eq!(store.volumes_on(node(drained)).count(), 1);
+        assert_eq!(awaited_volumes(store, node(drained)).len(), awaited);
+        assert_eq!(DataTrouble::all(store).len(), awaited);
+    }
+}
+
+#[test]
+fn replicated_sharers_whose_replacements_wait_for_the_volume_stop_with_it() {
+    for affinity in [None, Some(VolumeAffinity::None)] {
+        let mut site = Site::new();
+        let mut proxy = with_task(mounting("proxy", &["rows"]), |task| {
+            task.container.mounts[0].read_only = affinity.is_none();
+        });
+        proxy.mode = ServiceMode::Replicated { replicas: 2 };
+        proxy.volume_affinity = affinity;
+        site.world.lose(2);
+        let proxy = site.add(proxy);
+        site.world.back(2);
+
+        site.drain(None, false);
+        assert_eq!(site.after(10), "n2");
+        assert_eq!(site.places(proxy), "n2 n2");
+        assert_eq!(site.told(), ["started", "moved"]);
+    }
 }

@@ -120,6 +120,7 @@ fn task() -> Object {
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;
+    task.status.shared_mounts.insert(1);
     task.named_resources = Some(Arc::default());
     task.data_left_on = Some("n1".into());
     task.status.listens = true;

@@ -31,6 +31,7 @@ pub(crate) fn nodes_of(volume: &Volume) -> impl Iterator<Item = NodeId> {
     volume
         .copies
         .iter()
+        .chain(&volume.retired)
         .map(|copy| copy.node)
         .chain(target)
         .chain([volume.node])

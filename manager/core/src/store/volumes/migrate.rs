@@ -6,6 +6,7 @@ use shoal_proto::object::{Task, Usage};
 use shoal_proto::spec::Mount;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Origin;
 
 use crate::store::homes::has_run;
 use crate::store::{Home, Store};
@@ -64,12 +65,28 @@ impl Store {
         }
     }
 
+    /// Returns whether a slot has to wait if its home lacks a volume. Only a restored store can have missed a move;
+    /// otherwise a user has removed the volume. A plugin may have any name, and no node reports its volumes.
+    fn expects_data(&self, next: &Task, home: &Home) -> bool {
+        let node = self
+            .node(home.node)
+            .and_then(|node| node.description.as_ref());
+        let mut plugins = node.into_iter().flat_map(|node| &node.plugins);
+        self.cluster()
+            .is_some_and(|cluster| cluster.recovery.is_some())
+            && self.service_by_name(&next.service_name).is_some()
+            && !plugins.any(|(kind, name)| kind == "Volume" && name != "local")
+    }
+
     /// `next` stands for the next task of the slot.
     fn migrate_home(&mut self, now: Timestamp, next: &Task, mount: &Mount, home: &Home) {
         let name = self.volume_name(next, mount, home.node, &home.node_name);
         if let Some(name) = name.filter(|_| self.own_volume(next, mount).is_none()) {
             let mut volume = self.volume_for(next, mount, name, home.node);
             volume.node_name = Arc::clone(&home.node_name);
+            if !volume.is_of_plugin && self.expects_data(next, home) {
+                volume.origin = Origin::Unmarked;
+            }
             let usage = home.vacated.map_or(Usage::Using, Usage::Vacated);
             self.set_usage(now, volume, next, Some(usage));
         }

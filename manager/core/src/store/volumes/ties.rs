@@ -189,7 +189,7 @@ impl Store {
         }
     }
 
-    fn takes_tasks(&self, node: NodeId) -> bool {
+    pub(crate) fn takes_tasks(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|node| {
             node.status.is_responsive() && node.spec.availability == Availability::Active
         })
@@ -228,7 +228,7 @@ impl Store {
 
         let name = self.volume_name(task, mount, NodeId::default(), "")?;
         let constraints = &task.spec.placement.constraints;
-        let claims: Vec<_> = self
+        let mut claims: Vec<_> = self
             .volumes_named(&name)
             .filter(|volume| attracts(volume) && (volume.is_of_plugin || !names_plugin(mount)))
             .filter(|volume| {
@@ -237,9 +237,30 @@ impl Store {
             })
             .map(|volume| (self.claim(task, volume), volume))
             .collect();
+        if claims.len() > 1
+            && claims
+                .iter()
+                .all(|(claim, volume)| *claim == Claim::Reported && self.has_spread_reader(volume))
+        {
+            claims
+                .iter_mut()
+                .for_each(|(claim, _)| *claim = Claim::Spread);
+        }
+
         let best = claims.iter().map(|(claim, _)| *claim).max()?;
         let volumes = claims.into_iter().filter(|(claim, _)| *claim == best);
         Some((best, volumes.map(|(_, volume)| volume).collect()))
+    }
+
+    /// Readers that spread are no users, but their tasks create a volume on each node.
+    fn has_spread_reader(&self, volume: &Volume) -> bool {
+        self.services_mounting(&volume.name)
+            .filter(|service| !service.spec.is_single())
+            .any(|service| {
+                self.tasks_of_service_on(service.id, volume.node)
+                    .next()
+                    .is_some()
+            })
     }
 
     fn claim(&self, task: &Task, volume: &Volume) -> Claim {

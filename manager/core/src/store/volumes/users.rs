@@ -112,7 +112,9 @@ impl Store {
             self.note_departure(now, after);
             self.enter(now, after, Usage::Arriving);
         }
-        if becomes(after, |task| task.status.has_shared_volumes) {
+        if becomes(after, |task| task.status.has_shared_volumes)
+            || becomes(after, |task| !task.status.shared_mounts.is_empty())
+        {
             self.note_shared(now, after);
         }
         if after.desired_state == TaskState::Remove
@@ -290,11 +292,18 @@ impl Store {
 
     /// Only the status of a task tells the storage of a volume that no node reports.
     pub(super) fn note_shared(&mut self, now: Timestamp, task: &Task) {
+        // Older nodes tell only whether all volumes are shared.
+        let shared = task.status.shared_mounts;
+        let is_shared = |position| shared.is_empty() || shared.contains(position);
         for (mut volume, _) in self.entries_of(task) {
-            let is_unknown = volume.origin == Origin::New && volume.storage != Storage::Shared;
+            let is_unknown =
+                !matches!(volume.origin, Origin::Copy { .. }) && volume.storage != Storage::Shared;
+            let mut mounts = task.spec.container.named_volumes();
             if is_unknown
                 && Some(volume.node) == task.node_id
-                && self.mount_of(task, &volume).is_some()
+                && mounts
+                    .position(|mount| self.leads_to(task, mount, &volume))
+                    .is_some_and(is_shared)
             {
                 volume.storage = Storage::Shared;
                 self.set_volume(now, volume);

@@ -14,6 +14,7 @@ use crate::constraint::all_match;
 use crate::plan::SlotKey;
 use crate::store::Store;
 use crate::volumes::services;
+use crate::volumes::slots::is_surplus;
 
 pub(crate) struct Group<'a> {
     pub(crate) node: NodeId,
@@ -96,6 +97,12 @@ impl<'a> Group<'a> {
             .iter()
             .filter_map(|volume| setback(volume))
             .max_by_key(|failure| failure.at)
+    }
+
+    /// Returns whether only removed slots have used the volumes. They move if they can, and hold up no drain otherwise.
+    pub(crate) fn is_surplus(&self, store: &Store) -> bool {
+        self.members.iter().all(|member| member.leading().is_none())
+            && self.volumes.iter().all(|volume| is_surplus(store, volume))
     }
 
     /// Returns the firmest affinity; `VolumeAffinity::None` if no service needs the volumes.
