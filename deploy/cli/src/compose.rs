@@ -17,6 +17,7 @@ mod lifecycle;
 mod list;
 mod logs;
 mod monitor;
+mod namesakes;
 mod order;
 mod resources;
 mod run;

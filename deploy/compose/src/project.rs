@@ -13,6 +13,8 @@ use crate::{Options, load, render};
 #[derive(Debug, Clone, Default)]
 pub struct Project {
     pub name: String,
+    /// Whether the name comes from a flag, a variable or a file, and not from the folder.
+    pub has_given_name: bool,
     /// The absolute folder against which relative paths were resolved.
     pub directory: PathBuf,
     /// The Compose files, without those of `include` and `extends`.

@@ -18,7 +18,7 @@ use super::order::{Schedule, side_by_side};
 use super::resources::Resources;
 use super::scope::{is_orphan, replicas_of};
 use super::start::{self, WaitFlags};
-use super::{Compose, create, images};
+use super::{Compose, create, images, namesakes};
 use crate::container::inspect;
 use crate::look::Look as _;
 use crate::output;
@@ -161,6 +161,7 @@ pub(super) async fn converge<'a>(
     let images = images::provide(compose, project, &names, &options.images);
     let image_ids = images.boxed_local().await?;
     let before = compose.containers(&project.name).await?;
+    namesakes::warn(compose, project, &before).await?;
     let network_ids = prepare(compose, project, &selected, options, &before)
         .boxed_local()
         .await?;

@@ -6,11 +6,11 @@ use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use shoal_compose::Project;
 
-use super::Compose;
 use super::control::Teardown;
 use super::converge::{is_enabled, name_orphans};
 use super::order::side_by_side;
 use super::scope::{Scope, of_project};
+use super::{Compose, namesakes};
 use crate::client::{escape, status_of};
 use crate::exit::Failures;
 use crate::look::Look as _;
@@ -56,6 +56,10 @@ impl DownArgs {
     }
 
     pub(super) async fn apply(&self, compose: &Compose<'_>, scope: &Scope) -> anyhow::Result<()> {
+        if self.volumes {
+            namesakes::protect(compose, scope).await?;
+        }
+
         let mut selected = scope.project.clone();
         let mut remove_orphans = self.remove_orphans;
         if let Some(project) = &mut selected {
@@ -231,6 +235,10 @@ pub(crate) struct RmArgs {
 impl RmArgs {
     pub(super) async fn run(self, compose: &Compose<'_>) -> anyhow::Result<()> {
         let scope = compose.scope(&self.services).await?;
+        if self.volumes {
+            namesakes::protect(compose, &scope).await?;
+        }
+
         let containers = Vec::from_iter(
             scope
                 .replicas()

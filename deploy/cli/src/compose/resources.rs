@@ -186,7 +186,7 @@ async fn create_network(
 
 async fn create_volume(compose: &Compose<'_>, project: &Project, key: &str) -> anyhow::Result<()> {
     let volume = &project.volumes[key];
-    let body = resource::volume_request(&project.name, key, volume);
+    let body = resource::volume_request(project, key, volume);
     create(compose, project, "volumes", key, body).await?;
     compose.report("Volume", &volume.name, "Created");
     Ok(())

@@ -58,7 +58,9 @@ impl Loader<'_> {
                 project.files[0].display()
             )));
         }
-        project.name = self.name(&project, &documents)?;
+        let given = self.given_name(&project, &documents)?;
+        project.has_given_name = given.is_some();
+        project.name = given.map_or_else(|| name_of_folder(&project.directory), Ok)?;
         project
             .environment
             .insert(NAME_VARIABLE.to_owned(), project.name.clone());
@@ -140,7 +142,7 @@ impl Loader<'_> {
         Ok(first.map(|name| folder.join(name)))
     }
 
-    fn name(&mut self, project: &Project, documents: &[Node]) -> Result<String> {
+    fn given_name(&mut self, project: &Project, documents: &[Node]) -> Result<Option<String>> {
         let given = [
             self.options.name.as_ref(),
             project.environment.get(NAME_VARIABLE),
@@ -153,7 +155,7 @@ impl Loader<'_> {
                      \"_\", and begin with a letter or digit"
                 )));
             }
-            return Ok(name.clone());
+            return Ok(Some(name.clone()));
         }
 
         let mut name = String::new();
@@ -172,23 +174,19 @@ impl Loader<'_> {
                 &mut self.report,
             )?);
         }
-        if name.is_empty() {
-            name = normalized(
-                &project
-                    .directory
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_string_lossy(),
-            );
-        }
-        if name.is_empty() {
-            return Err(Diagnostic::new(format!(
-                "the folder {} gives no name for the project; set the key \"name\" or use -p",
-                project.directory.display()
-            )));
-        }
-        Ok(name)
+        Ok(Some(name).filter(|name| !name.is_empty()))
     }
+}
+
+fn name_of_folder(folder: &Path) -> Result<String> {
+    let name = normalized(&folder.file_name().unwrap_or_default().to_string_lossy());
+    if name.is_empty() {
+        return Err(Diagnostic::new(format!(
+            "the folder {} gives no name for the project; set the key \"name\" or use -p",
+            folder.display()
+        )));
+    }
+    Ok(name)
 }
 
 /// Returns the items of a variable that holds a list.

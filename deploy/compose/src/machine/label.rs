@@ -13,6 +13,7 @@ pub const CONFIG_HASH: &str = "com.docker.compose.config-hash";
 pub const IMAGE: &str = "com.docker.compose.image";
 /// `SERVICE:CONDITION:RESTART` for each dependency. Commas separate the items of all lists.
 pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
+/// The folder of the project. Unlike Docker, Shoal also sets it on volumes, which outlive the containers.
 pub const WORKING_DIR: &str = "com.docker.compose.project.working_dir";
 pub const CONFIG_FILES: &str = "com.docker.compose.project.config_files";
 /// The key of a network in the file.

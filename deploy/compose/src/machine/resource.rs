@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::json::{compact, hash, items};
 use super::label;
+use crate::Project;
 use crate::model::{IpamPool, Network, Volume};
 
 /// Returns the body for `POST /networks/create`. `key` is the network's key in the file.
@@ -73,14 +74,15 @@ pub fn network_matches(network: &Network, existing: &Value) -> bool {
 }
 
 /// Returns the body for `POST /volumes/create`. `key` is the volume's key in the file.
-pub fn volume_request(project: &str, key: &str, volume: &Volume) -> Value {
+pub fn volume_request(project: &Project, key: &str, volume: &Volume) -> Value {
     let mut request = compact(json!({
         "Name": volume.name,
         "Driver": volume.driver,
         "DriverOpts": volume.driver_opts,
         "Labels": volume.labels,
     }));
-    request["Labels"][label::PROJECT] = project.into();
+    request["Labels"][label::PROJECT] = project.name.as_str().into();
+    request["Labels"][label::WORKING_DIR] = project.directory.display().to_string().into();
     request["Labels"][label::VOLUME] = key.into();
     request
 }

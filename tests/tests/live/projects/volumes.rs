@@ -186,5 +186,34 @@ fn volumes_survive_every_recreation_and_go_only_on_request() -> anyhow::Result<(
     host.compose("up -d --renew-anon-volumes")?;
     let files = host.shoal("exec app-db-1 ls /named /anonymous /image")?;
     ensure!(files.contains("db-1") && !files.contains("old"), "{files}");
+
+    a_namesake_in_another_folder_is_spared(&host)?;
     host.lab.down()
+}
+
+fn a_namesake_in_another_folder_is_spared(host: &Host) -> anyhow::Result<()> {
+    let root = host.folder.path();
+    let file = "services: {db: {image: store, command: 'true', volumes: ['data:/data']}}\nvolumes: {data: {}}";
+    for folder in ["shop/docker", "blog/docker"] {
+        std::fs::create_dir_all(root.join(folder))?;
+        std::fs::write(root.join(folder).join("compose.yaml"), file)?;
+    }
+    std::os::unix::fs::symlink("shop", root.join("link"))?;
+    let run =
+        |folder: &str, line: &str| host.run(&format!("-f {folder}/docker/compose.yaml {line}"));
+    let has_data = || volumes(host).map(|all| all.contains("docker_data"));
+
+    run("shop", "up --no-start")?.ok()?;
+    ensure!(!run("link", "up --no-start")?.err.contains("belongs to"));
+    run("shop", "down")?.ok()?;
+    ensure!(run("blog", "up --no-start")?.err.contains("shop/docker"));
+    ensure!(run("blog", "down -v")?.err.contains("shop/docker") && has_data()?);
+    run("blog", "-p docker down -v")?.ok()?;
+    ensure!(!has_data()?);
+
+    run("shop", "up --no-start")?.ok()?;
+    std::fs::rename(root.join("shop"), root.join("moved"))?;
+    run("moved", "down -v")?.ok()?;
+    ensure!(!has_data()?);
+    Ok(())
 }
