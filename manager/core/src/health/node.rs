@@ -4,6 +4,7 @@ use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Availability;
 
 use super::{Condition, DataTrouble, Health};
+use crate::drain::awaited_volumes;
 use crate::hosts::{Problem, problems};
 use crate::store::Store;
 
@@ -45,10 +46,14 @@ impl NodeHealth {
 }
 
 fn of_availability(store: &Store, node: &Node) -> Health {
+    let has_volumes = store.volumes_involving(node.id).next().is_some();
     match node.spec.availability {
         Availability::Active => Condition::Ready.into(),
         Availability::Pause => Condition::Paused.into(),
         Availability::Drain => match store.node_usage(node.id).map_or(0, |usage| usage.tasks) {
+            0 if has_volumes && !awaited_volumes(store, node.id).is_empty() => {
+                Condition::Draining.because("volumes have yet to move")
+            }
             0 => Condition::Drained.into(),
             1 => Condition::Draining.because("1 task left"),
             tasks => Condition::Draining.because(format!("{tasks} tasks left")),
