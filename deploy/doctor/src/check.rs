@@ -125,6 +125,16 @@ checks! {
     PLAIN_OVERLAY = "plain-overlay", Warning,
         "an overlay network sends unencrypted traffic over public addresses";
 
+    // Volumes
+    VOLUME_DEFAULT = "volume-default", Note,
+        "by default, a single replica starts without its data if its node is lost";
+    VOLUME_LEFT = "volume-left", Warning,
+        "a service has left data behind: return to it, or give it up with `shoal volume forget`";
+    VOLUME_AWAITED = "volume-awaited", Error,
+        "a task waits for its volume";
+    VOLUME_MOVE = "volume-move", Warning,
+        "a volume could not move: remove the cause, and move it again";
+
     // Services
     SERVICE_LOGS = "service-logs", Warning,
         "the logs of a service can fill the disk";

@@ -9,6 +9,7 @@ mod services;
 mod stack_file;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,12 +18,13 @@ use std::sync::Arc;
 use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::User;
-use shoal_proto::spec::{ClusterSpec, ServiceSpec};
+use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 pub use self::answer::{Answer, FailedDial};
 pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
+pub use self::volumes::{VolumeFault, VolumeTrouble};
 use crate::certificate::Validity;
 use crate::check::NODE_NOT_CHECKED;
 use crate::finding::{Finding, Object, Report, Scope};
@@ -41,6 +43,9 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     pub overlays: Vec<Overlay>,
     pub services: Vec<Service>,
+    /// The affinity of single replicas that name none; `None` while the cluster's level knows no volumes.
+    pub default_affinity: Option<VolumeAffinity>,
+    pub volume_troubles: Vec<VolumeTrouble>,
 }
 
 #[derive(Debug, Clone)]
@@ -122,6 +127,7 @@ impl Cluster {
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
         findings.extend(services::check(self));
+        findings.extend(volumes::check(self));
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
         Report::new(Scope::Cluster, Vec::from_iter(names), findings)

@@ -77,7 +77,7 @@ fn the_cures_make_a_cluster_healthy_and_lost_managers_are_named() -> anyhow::Res
         .ok()?;
     let create = format!(
         "service create -d --no-resolve-image --name db --privileged --cap-add SYS_ADMIN --init \
-         -e DB_PASSWORD=hunter2 --mount src=data,dst=/data \
+         -e DB_PASSWORD=hunter2 --mount src=data,dst=/data --volume-affinity preferred \
          --mount type=bind,src={},dst=/it's {NAME} sleep 600",
         lab.socket("m1").trim_start_matches("unix://")
     );

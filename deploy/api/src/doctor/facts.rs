@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::Validity;
-use shoal_doctor::cluster::{Cluster, Manager, Node, Outcome, Overlay, Service};
+use shoal_doctor::cluster::{
+    Cluster, Manager, Node, Outcome, Overlay, Service, VolumeFault, VolumeTrouble,
+};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
+use shoal_manager_core::health::{DataFault, DataTrouble};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::{constraint, encryption};
 use shoal_proto::id::NodeId;
@@ -39,6 +42,7 @@ impl View {
                 .services()
                 .map(|one| self.service(&one.spec))
                 .collect(),
+            volume_troubles: self.volume_troubles(),
             ..Cluster::default()
         };
 
@@ -46,10 +50,29 @@ impl View {
             let roots = certificates(&stored.root_ca.certificate_pem, "root certificate");
             cluster.root = roots.iter().flatten().find_map(|der| Validity::of(der));
             cluster.spec = stored.spec.clone();
+            cluster.default_affinity = self
+                .store
+                .allows(Feature::Volumes)
+                .then(|| stored.default_volume_affinity());
             cluster.users = stored.users.clone();
             cluster.data_path_port = stored.pools.data_path_port;
         }
         cluster
+    }
+
+    fn volume_troubles(&self) -> Vec<VolumeTrouble> {
+        let all = DataTrouble::all(&self.store).into_iter();
+        let distinct = BTreeSet::from_iter(all.map(|trouble| VolumeTrouble {
+            volume: trouble.volume.name.clone(),
+            fault: match trouble.fault {
+                DataFault::Left => VolumeFault::Left,
+                DataFault::Awaited => VolumeFault::Awaited,
+                DataFault::Unmoved => VolumeFault::Unmoved,
+            },
+            detail: trouble.message,
+            command: trouble.command,
+        }));
+        Vec::from_iter(distinct)
     }
 
     /// Nodes that share a host name go by their ids.

@@ -37,7 +37,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(service.check_privileges());
         findings.extend(service.check_sockets(&sockets));
         findings.extend(service.check_passwords());
-        findings.extend(service.check_volumes());
+        findings.extend(service.check_volumes(cluster));
         if service.spec.mode != (ServiceMode::Replicated { replicas: 0 }) {
             findings.extend(service.check_limits());
             findings.extend(service.check_logs(cluster, &default_logs));
@@ -148,15 +148,18 @@ impl Service {
         Some(parts.join("\n"))
     }
 
-    fn check_volumes(&self) -> Option<Finding> {
+    fn check_volumes(&self, cluster: &Cluster) -> Option<Finding> {
         let volume = self.spec.task.container.local_volumes().next()?;
         let may_leave = self.can_move
             && self.spec.mode == ServiceMode::Replicated { replicas: 1 }
-            && self.spec.volume_affinity != Some(VolumeAffinity::Required);
+            && self.spec.volume_affinity.or(cluster.default_affinity)
+                < Some(VolumeAffinity::Follow);
 
         let detail = format!("volume {}", volume.source);
-        let keys = setting(VOLUME_AFFINITY, "required");
-        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, "--volume-affinity required", &keys))
+        let safe = cluster.default_affinity.map_or("required", |_| "follow");
+        let flags = format!("--volume-affinity {safe}");
+        let keys = setting(VOLUME_AFFINITY, safe);
+        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, &flags, &keys))
     }
 
     /// The suggested limits are never below the reservations.

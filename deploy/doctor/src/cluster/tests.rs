@@ -388,6 +388,42 @@ fn a_replica_is_held_by_its_affinity_or_its_constraints() {
 }
 
 #[test]
+fn follow_is_recommended_until_it_applies() {
+    use VolumeAffinity::{Follow, Preferred};
+
+    let found = after(|cluster| cluster.default_affinity = Some(Preferred));
+    assert_only(&found, "volume-default", "--default-volume-affinity follow");
+
+    let with = |default, own| {
+        after(|cluster| {
+            cluster.mount(MountKind::Volume, "data");
+            cluster.default_affinity = Some(default);
+            cluster.spec.default_volume_affinity = Some(default);
+            cluster.services[0].spec.volume_affinity = own;
+        })
+    };
+    assert_eq!(with(Follow, None), []);
+    assert_only(
+        &with(Follow, Some(Preferred)),
+        "service-volume",
+        "follow db",
+    );
+    assert_only(&with(Preferred, None), "service-volume", "follow db");
+}
+
+#[test]
+fn data_that_was_left_is_a_finding() {
+    let trouble = VolumeTrouble {
+        volume: "rows".into(),
+        fault: VolumeFault::Left,
+        detail: String::new(),
+        command: "shoal volume use rows n1".into(),
+    };
+    let found = after(|cluster| cluster.volume_troubles.push(trouble));
+    assert_only(&found, "volume-left", "use rows n1");
+}
+
+#[test]
 fn missing_limits_are_found() {
     let found = after(|cluster| {
         cluster.task().resources.limits.memory_bytes = 0;
