@@ -5,6 +5,7 @@
 //! with the API's own server and handlers, so tasks behave as local containers do. The manager checks the caller's
 //! rights. The node serves only the table in [`routes`], which reaches no container outside of tasks.
 
+mod admission;
 mod evidence;
 pub(crate) mod forward;
 mod routes;

@@ -148,7 +148,7 @@ mod tests {
         contexts/show contexts/store contexts/tests credentials/config_file credentials/helper
         image image/list image/platform image/progress image/search image/tree image/verify
         image_build/result login manifest manifest/lists proxies system system/df system/info
-        system/prune system/verbose volume";
+        system/prune system/verbose";
 
     #[test]
     fn only_the_listed_files_read_json_by_path() {

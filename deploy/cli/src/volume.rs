@@ -13,7 +13,6 @@ use super::client::escape;
 use super::container::lifecycle;
 use super::context::Context;
 use super::exit::Failures;
-use super::look::Look as _;
 use super::output;
 use super::parse::pair;
 use super::refused::{self, ClusterVolumeFlags, RefusedArgs};
@@ -107,13 +106,13 @@ impl VolumeArgs {
                     "DriverOpts": pair::map(&args.opt),
                     "Labels": pair::map(&args.label),
                 });
-                let volume = context
-                    .client
-                    .post("/volumes/create")
-                    .body(body)
-                    .json()
-                    .await?;
-                output::line(volume.text("Name"))
+                let request = context.client.post("/volumes/create").body(body);
+                let volume: shoal_api_types::Volume = request.decode().await?;
+                if !args.opt.is_empty() {
+                    let wanted = serde_json::from_value(pair::map(&args.opt).into())?;
+                    output::warnings(volume.ignored_options(&wanted).as_slice());
+                }
+                output::line(&volume.name)
             }
             VolumeCommand::Inspect(args) => {
                 let mut failures = Failures::default();

@@ -51,8 +51,10 @@ pub fn convert(project: &Project, files: &dyn Files) -> Result<Conversion> {
         services.push(converter.stack_service()?);
     }
 
+    let external = project.volumes.values().filter(|volume| volume.external);
     let request = StackRequest {
         services,
+        external_volumes: external.map(|volume| volume.name.clone()).collect(),
         networks: networks::requests(project, &mut warnings),
         secrets: payloads::secrets(project, files)?,
         configs: payloads::configs(project, files)?,

@@ -2,8 +2,13 @@
 //!
 //! Every request takes this way, with or without a spec, so no handler decides whether the policy applies.
 
+mod anonymous;
 mod digest;
+mod external;
+mod survey;
+mod volume_options;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_engine::Engine;
@@ -19,7 +24,9 @@ use crate::rights::{Caller, check_change};
 use crate::tags::Answers;
 use digest::stack;
 
+pub use anonymous::volumes_of_image;
 pub use digest::stack::{IMAGE_LABEL, Lookup, prepare as prepare_image};
+pub use survey::look_up_volumes;
 
 pub struct Admission {
     pub engine: Engine,
@@ -43,7 +50,7 @@ pub struct Admitted<'a> {
     manager: &'a ManagerHandle,
     caller: &'a Caller,
     request: ControlRequest,
-    digest_warnings: Vec<String>,
+    warnings: Vec<String>,
     policy_warnings: Vec<String>,
 }
 
@@ -59,14 +66,18 @@ impl Admission {
         // A caller without the right must not make the manager load images. Nor may it get a plan, which would tell
         // whether a guess matches the secret of another stack.
         check_change(caller, &manager.local(), &mut request)?;
-        let digest_warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
+        let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
+
+        let specs = Vec::from_iter(new_specs(&mut request).into_iter().map(|spec| &*spec));
+        warnings.extend(Box::pin(anonymous::warnings(&self.engine, manager, &specs)).await);
+        warnings.extend(Box::pin(volume_options::warnings(manager, &specs)).await);
 
         Ok(Admitted {
             manager,
             caller,
             request,
-            digest_warnings,
+            warnings,
             policy_warnings,
         })
     }
@@ -135,6 +146,14 @@ fn new_specs(request: &mut ControlRequest) -> Vec<&mut ServiceSpec> {
 }
 
 impl Admitted<'_> {
+    /// Fails if the request mounts one of these volumes, and no node has it.
+    pub async fn expect_volumes(&mut self, names: &BTreeSet<String>) -> Result<(), Failure> {
+        let specs = Vec::from_iter(new_specs(&mut self.request).into_iter().map(|spec| &*spec));
+        self.warnings
+            .extend(Box::pin(external::check(self.manager, &specs, names)).await?);
+        Ok(())
+    }
+
     /// Returns when the change is committed. The response includes the warnings of the admission.
     pub async fn send(mut self) -> Result<ControlResponse, Failure> {
         for warning in &self.policy_warnings {
@@ -148,14 +167,14 @@ impl Admitted<'_> {
             &mut response
         {
             warnings.extend(self.policy_warnings);
-            warnings.extend(self.digest_warnings);
+            warnings.extend(self.warnings);
         }
         Ok(response)
     }
 
     /// Returns a deployment and its warnings, for a plan. Fails for other requests.
     pub fn into_stack(self) -> Result<(StackRequest, Vec<String>), Failure> {
-        let warnings = [self.digest_warnings, self.policy_warnings].concat();
+        let warnings = [self.warnings, self.policy_warnings].concat();
         match self.request {
             ControlRequest::DeployStack(stack) => Ok((*stack, warnings)),
             _ => Err(Failure::invalid("only a deployment has a plan")),

@@ -52,6 +52,18 @@ pub async fn fetch<T: DeserializeOwned>(
     ask(manager, node, Request::get(path).body(Body::default())).await
 }
 
+/// Returns the JSON answer of a node to a `POST` request.
+pub(crate) async fn post<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    node: NodeId,
+    path: &str,
+    body: &(impl Serialize + Sync),
+) -> Result<T, Failure> {
+    let body = Bytes::from(serde_json::to_vec(body).map_err(|error| Failure::internal(&error))?);
+    let body = Body::new(Full::new(body).map_err(|never| match never {}));
+    ask(manager, node, Request::post(path).body(body)).await
+}
+
 async fn ask<T: DeserializeOwned>(
     manager: &ManagerHandle,
     node: NodeId,

@@ -128,6 +128,8 @@ volumes: {data: }
 fn a_deployers_stack_is_cured_in_its_file_and_lifted_settings_are_named() -> anyhow::Result<()> {
     let lab = Lab::up_for_users("stack-cures", 1, 1)?;
     let shop = Shop::new(&lab)?;
+    lab.own_cli("m1", "swarm update --default-volume-affinity preferred")?
+        .ok()?;
     shop.write("compose.yaml", RISKY)?;
     let deploy = "deploy --detach --resolve-image never";
     let file = shop.folder.path().join("compose.yaml");
@@ -168,7 +170,7 @@ fn a_deployers_stack_is_cured_in_its_file_and_lifted_settings_are_named() -> any
                 .run(client, &format!("{deploy} -c compose.yaml shop"))?
                 .err;
             ensure!(
-                said.contains("shoal.volume-affinity=required is lifted"),
+                said.contains("shoal.volume-affinity=follow is lifted"),
                 "{client}: {said}"
             );
             Ok(())
@@ -282,5 +284,54 @@ fn a_volume_of_compose_is_neither_missed_nor_removed_in_silence() -> anyhow::Res
     shop.shoal("rm shop")?;
     lab.own_cli("m1", "compose -p shop down -v")?.ok()?;
     ensure!(lab.ok("m1", "volume ls -q")?.is_empty());
+
+    surprising_volumes_are_named(&shop)?;
     lab.down()
+}
+
+fn surprising_volumes_are_named(shop: &Shop<'_>) -> anyhow::Result<()> {
+    let lab = shop.lab;
+    let import = lab.docker_command("m1", &["import", "-c", "VOLUME /var/db", "-", "db:1"]);
+    run_with_input(import, &shoal_tests::image::busybox()?)?.ok()?;
+    let define = |volume: &str| {
+        let db = "{image: 'db:1', volumes: ['rows:/data'], deploy: {replicas: 0}}";
+        shop.write(
+            "compose.yaml",
+            &format!("services: {{db: {db}}}\nvolumes: {{rows: {volume}}}"),
+        )
+    };
+    let says = |output: CommandOutput, text: &str| {
+        ensure!(
+            output.code == 0 && format!("{output:?}").contains(text),
+            "{output:?}"
+        );
+        Ok(())
+    };
+    let deploy = "deploy --detach --resolve-image never -c compose.yaml shop";
+
+    define("{external: true}")?;
+    ensure!(
+        shop.refused(deploy)?
+            .contains("no node has the external volume rows")
+    );
+    lab.ok("w1", "volume create rows")?;
+    says(
+        shop.run(&binary(), deploy)?,
+        "/var/db lies in an anonymous volume",
+    )?;
+
+    let ignored = "the volume rows exists and keeps its old options (device, type)";
+    define("{name: rows, driver_opts: {type: tmpfs, device: tmpfs}}")?;
+    says(shop.run(&binary(), deploy)?, &format!("on w1, {ignored}"))?;
+
+    lab.ok("m1", "volume create rows")?;
+    let mount = "--mount src=rows,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
+    for line in [
+        "volume create -o type=tmpfs -o device=tmpfs rows",
+        &format!("create {mount} db:1 true"),
+        &format!("service create -d --no-resolve-image --replicas 0 {mount} db:1"),
+    ] {
+        says(lab.own_cli("m1", line)?, ignored)?;
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use shoal_kit::byte_stream::ByteStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{evidence, task};
+use super::{admission, evidence, task};
 use crate::access::{Caller, Peer};
 use crate::audit;
 use crate::context::Context;
@@ -37,6 +37,8 @@ fn router() -> Router<Context> {
         route!(GET "/advisories/digest", Read => advisories::show_digest),
         route!(POST "/advisories", Admin => advisories::receive),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
+        route!(POST "/volumes/lookup", Admin => admission::volumes),
+        route!(GET "/images/volumes", Read => admission::image_volumes),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/images/platforms/software", Read => software::list_platforms),
         route!(GET "/doctor", AdminRead => doctor::answer),

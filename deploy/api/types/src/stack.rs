@@ -10,7 +10,7 @@
 //! | `GET /NAME/history` | | each kept [`StackRevision`], the oldest first |
 //! | `DELETE /NAME` | | [`StackAccepted`]; `GET /NAME` answers 404 once the tasks have stopped |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,9 @@ pub struct StackRequest {
     /// Secrets with their data. The managers give changed data another name.
     pub secrets: Vec<PayloadSpec>,
     pub configs: Vec<PayloadSpec>,
+    /// Names of volumes that a node must have, if a service mounts them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub external_volumes: BTreeSet<String>,
     /// Whether objects of the stack that the request lacks are removed.
     pub prune: bool,
     pub resolve_image: ResolveImage,

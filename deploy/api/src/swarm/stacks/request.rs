@@ -51,7 +51,8 @@ pub(super) async fn read<'a>(
     cluster: &'a Cluster,
     request: &'a mut Request,
 ) -> Result<Admitted<'a>, ApiError> {
-    let body = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
+    let mut body: model::StackRequest = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
+    let external_volumes = std::mem::take(&mut body.external_volumes);
     let (wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
     let own_networks = wanted.networks.clone();
 
@@ -60,7 +61,8 @@ pub(super) async fn read<'a>(
         lookups,
         ..Digests::default()
     };
-    let admitted = cluster.admit(&request.caller, change, digests).await?;
+    let mut admitted = cluster.admit(&request.caller, change, digests).await?;
+    admitted.expect_volumes(&external_volumes).await?;
     for network in own_networks.values() {
         networks::await_removal(cluster, network).await;
     }

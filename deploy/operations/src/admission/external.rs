@@ -1,0 +1,180 @@
+//! Keeps a stack from getting an empty volume in the place of an external one.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_engine::model::Volume;
+use shoal_manager::ManagerHandle;
+use shoal_manager_core::constraint::all_match;
+use shoal_manager_core::store::Store;
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Standing;
+use shoal_proto::spec::{ServiceSpec, is_on_own_disk};
+use shoal_proto::volume::Origin;
+
+use super::survey::{Survey, some_of};
+
+/// Time for a node to report a volume that was created a moment ago.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Fails if no node has an external volume. Returns warnings about services that may miss one.
+pub(super) async fn check(
+    manager: &ManagerHandle,
+    specs: &[&ServiceSpec],
+    external: &BTreeSet<String>,
+) -> Result<Vec<String>, Failure> {
+    // The caller's rights cover only the mounted volumes. The result of a template is not known yet.
+    let mut names = BTreeSet::from_iter(external.iter().map(String::as_str));
+    names.retain(|name| !name.contains("{{") && specs.iter().any(|spec| mounts(spec, name)));
+    let survey = Survey::take(manager, &names, usize::MAX).await;
+
+    let mut warnings = Vec::new();
+    for name in names {
+        let found = survey.named(name);
+        let own_disks = Vec::from_iter(
+            found
+                .iter()
+                .filter(|(_, one)| ties_tasks(one))
+                .map(|(node, _)| *node),
+        );
+        await_reports(manager, name, &own_disks).await?;
+
+        let store = manager.local();
+        if found.is_empty() {
+            let mut stored = store
+                .volumes_named(name)
+                .filter(|one| one.origin != Origin::New && one.standing != Standing::Forgotten);
+            warnings.push(
+                match stored.find(|one| !survey.answers.contains_key(&one.node)) {
+                    Some(away) => format!(
+                        "the external volume {name} is on {}, which does not answer",
+                        away.node_name
+                    ),
+                    None => absent(name, &survey)?,
+                },
+            );
+            continue;
+        }
+
+        for spec in specs.iter().filter(|spec| mounts(spec, name)) {
+            let suits = |node: &NodeId| {
+                store
+                    .node(*node)
+                    .is_some_and(|node| all_match(&spec.task.placement.constraints, node))
+            };
+            let follows =
+                store.allows(Feature::Volumes) && spec.is_single() && own_disks.iter().any(suits);
+            let lacking = survey
+                .answers
+                .keys()
+                .filter(|node| !found.contains_key(node) && suits(node));
+            let lacking = Vec::from_iter(lacking.map(|node| store.node_name(*node)));
+            if !follows && !lacking.is_empty() {
+                warnings.push(format!(
+                    "service {}: the external volume {name} is not on {}, where a task may get an empty one: create \
+                     it there, or constrain the service to the nodes that have it",
+                    spec.name,
+                    some_of(&lacking)
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+fn mounts(spec: &ServiceSpec, name: &str) -> bool {
+    spec.task
+        .container
+        .mounts
+        .iter()
+        .any(|mount| mount.source == name)
+}
+
+fn ties_tasks(volume: &Volume) -> bool {
+    let is_anonymous = volume
+        .labels
+        .as_ref()
+        .is_some_and(|all| all.contains_key("com.docker.volume.anonymous"));
+    let is_shared = volume
+        .options
+        .as_ref()
+        .is_some_and(|all| !is_on_own_disk("local", all));
+    volume.driver == "local" && !is_anonymous && !is_shared
+}
+
+/// Waits until the scheduler knows that these nodes have the volume.
+async fn await_reports(
+    manager: &ManagerHandle,
+    name: &str,
+    nodes: &[NodeId],
+) -> Result<(), Failure> {
+    let is_pending = |store: &Store| {
+        let mut known = BTreeSet::new();
+        for volume in store.volumes_named(name) {
+            known.extend(
+                volume
+                    .copies
+                    .iter()
+                    .map(|copy| copy.node)
+                    .chain([volume.node]),
+            );
+        }
+        store.allows(Feature::Volumes) && nodes.iter().any(|node| !known.contains(node))
+    };
+    manager.wait_while(REPORT_TIMEOUT, is_pending).await;
+
+    let store = manager.local();
+    if is_pending(&store) && store.volumes_named(name).next().is_none() {
+        return Err(Failure::unavailable(format!(
+            "the node with the external volume {name} has not reported it yet: try again"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a volume that nobody has found. Returns a warning instead if a node cannot tell.
+fn absent(name: &str, survey: &Survey) -> Result<String, Failure> {
+    if let Some(failure) = &survey.failure {
+        return Err(Failure::unavailable(format!(
+            "cannot find the external volume {name}: {failure}"
+        )));
+    }
+    if survey.unknown.is_empty() {
+        return Err(Failure::invalid(format!(
+            "no node has the external volume {name}: check its name with `shoal volume ls --cluster`, or run \
+             `shoal volume create {name}` on a node"
+        )));
+    }
+    Ok(format!(
+        "the external volume {name} can only be on {}, whose volumes are unknown until an upgrade: constrain its \
+         services to its node, or they may get an empty one",
+        some_of(&survey.unknown)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_unknown_only_if_all_nodes_deny_it() {
+        let mut survey = Survey::default();
+        assert!(
+            absent("rows", &survey)
+                .unwrap_err()
+                .message
+                .starts_with("no node has")
+        );
+        survey.unknown.push("old".into());
+        assert!(absent("rows", &survey).unwrap().contains("only be on old"));
+        survey.failure = Some(Failure::unavailable("w1 is slow"));
+        assert!(
+            absent("rows", &survey)
+                .unwrap_err()
+                .message
+                .ends_with("w1 is slow")
+        );
+    }
+}
