@@ -48,7 +48,7 @@ export interface NodeUsage {
 
 export interface Drain {
   Deadline: string | null;
-  Tasks: { Name: string; Message: string }[];
+  Tasks: { ID: string; Name: string; Message: string }[];
   /** Absent in daemons up to 0.3. */
   Volumes?: Volume[];
 }
