@@ -7,6 +7,7 @@ mod rollouts;
 mod stacks;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -55,6 +56,7 @@ const IMAGES: [&str; 8] = [
 pub(crate) struct Workload {
     world: World,
     history: Arc<Mutex<History>>,
+    has_removed_database: Arc<AtomicBool>,
 }
 
 fn labels(name: &str, value: u64) -> std::collections::BTreeMap<String, String> {
@@ -66,12 +68,17 @@ impl Workload {
         Self {
             world,
             history: Arc::default(),
+            has_removed_database: Arc::default(),
         }
     }
 
     /// Number of answered reads and writes.
     pub(crate) fn counts(&self) -> (u64, u64) {
         self.history.lock().counts()
+    }
+
+    pub(crate) fn has_removed_database(&self) -> bool {
+        self.has_removed_database.load(Ordering::Relaxed)
     }
 
     pub(crate) fn forget_writes(&self) {
@@ -289,6 +296,9 @@ impl Workload {
     async fn remove_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
         let store = manager.local();
         if let Some(service) = store.services().choose(random) {
+            if service.spec.name == databases::DATABASE {
+                self.has_removed_database.store(true, Ordering::Relaxed);
+            }
             let request = ControlRequest::RemoveService(service.id);
             self.remove(manager, ObjectKey::Service(service.id), request)
                 .await;

@@ -10,9 +10,10 @@ use super::run::Run;
 use crate::volumes::GUARDED;
 
 impl Run {
-    /// Makes one decision, and fails if one was necessary. Guarded volumes get none without a disaster.
+    /// Makes one decision, and fails if one was necessary. Only a disaster puts guarded data in question.
     pub(super) async fn cure_volumes(&self, store: &Store) -> Result<(), String> {
         let cure = store.volumes().find_map(|volume| self.cure(volume));
+        let cure = cure.or_else(|| self.reunite(store));
         let Some(request) = cure.or_else(|| choose_namesake(store)) else {
             return Ok(());
         };
@@ -22,6 +23,23 @@ impl Run {
             .ask_manager(|manager| async move { manager.control(request).await })
             .await?;
         Err(text)
+    }
+
+    /// While the database is removed, nothing connects its volumes, so a move can part them.
+    fn reunite(&self, store: &Store) -> Option<ControlRequest> {
+        let unplaced = store.tasks().filter(|task| task.node_id.is_none());
+        let mut waits = unplaced.filter_map(|task| wait_of(store, task));
+        let (id, name) = waits.find_map(|wait| match wait.reason {
+            Reason::Apart(name) if wait.volume.moving.is_none() => Some((wait.volume.id, name)),
+            _ => None,
+        })?;
+        let to = store
+            .nodes()
+            .find(|node| store.node_name(node.id) == name)?
+            .id;
+        self.workload
+            .has_removed_database()
+            .then_some(ControlRequest::MoveVolume { id, to })
     }
 
     fn cure(&self, volume: &Volume) -> Option<ControlRequest> {

@@ -12,7 +12,8 @@ use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffini
 
 use crate::volumes::GUARDED;
 
-const SERVICES: [(&str, &[&str]); 2] = [("db", &GUARDED), ("archiver", &[GUARDED[1]])];
+pub(super) const DATABASE: &str = "db";
+const SERVICES: [(&str, &[&str]); 2] = [(DATABASE, &GUARDED), ("archiver", &[GUARDED[1]])];
 
 pub(super) fn is_database(spec: &ServiceSpec) -> bool {
     SERVICES.iter().any(|(name, _)| *name == spec.name)
