@@ -7,6 +7,7 @@ use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume};
 
 use super::{Condition, Health};
 use crate::store::Store;
+use crate::volumes::sharers::missed_by;
 use crate::volumes::slots::is_surplus;
 use crate::volumes::{Reason, explain_left, left_by, wait_of};
 
@@ -37,6 +38,7 @@ impl<'a> DataTrouble<'a> {
                 .volumes_moving()
                 .filter_map(|one| Self::unmoved(store, one)),
         );
+        all.extend(store.services().filter_map(|one| Self::missed(store, one)));
         all.extend(store.tasks().filter_map(|task| Self::of_task(store, task)));
         all
     }
@@ -47,7 +49,8 @@ impl<'a> DataTrouble<'a> {
             .into_iter()
             .filter_map(|one| Self::left(one));
         let volumes = store.volumes_of_service(&service.spec.name);
-        left.chain(volumes.filter_map(|one| Self::unmoved(store, one)))
+        left.chain(Self::missed(store, service))
+            .chain(volumes.filter_map(|one| Self::unmoved(store, one)))
     }
 
     /// Returns data on the node that no service shows, because the service that left it was removed or renamed.
@@ -106,6 +109,24 @@ impl<'a> DataTrouble<'a> {
             message,
             advice,
             command: format!("shoal volume use {name} {node_name}"),
+        })
+    }
+
+    fn missed(store: &'a Store, service: &Service) -> Option<Self> {
+        let (volume, writer) = missed_by(store, &service.spec)?;
+        let Volume {
+            name, node_name, ..
+        } = volume;
+        let service = &service.spec.name;
+        let command = format!("shoal volume use {name} {node_name}");
+        Some(Self {
+            volume,
+            fault: DataFault::Left,
+            message: format!(
+                "{service} has a volume {name} of its own, and does not see the data of {writer} on {node_name}"
+            ),
+            advice: format!("share the data with `{command}`, or part them by a constraint"),
+            command,
         })
     }
 

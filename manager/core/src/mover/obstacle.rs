@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Standing, Task, Volume};
-use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::object::{Service, Standing, Task, Volume};
+use shoal_proto::spec::{Placement, VolumeAffinity};
+use shoal_proto::stack::{NAMESPACE_LABEL, StepPhase};
 use shoal_proto::volume::Storage;
 
 use crate::scheduler::{Arrival, Targets};
@@ -25,7 +26,7 @@ fn arrival(store: &Store, member: &Member<'_>) -> Arrival {
     let service = member.service;
     // A job finishes its tasks before the move, and its later ones can wait for room.
     let leading = member.leading().filter(|_| !service.spec.mode.is_job());
-    let task = match leading {
+    let mut task = match leading {
         Some(task) if !is_up_to_date(store, task, service) => Arc::clone(task),
         _ => Arc::new(Task {
             service_id: service.id,
@@ -35,10 +36,22 @@ fn arrival(store: &Store, member: &Member<'_>) -> Arrival {
             ..leading.map(|task| Task::clone(task)).unwrap_or_default()
         }),
     };
+    if let Some(placement) = coming_placement(store, service) {
+        Arc::make_mut(&mut Arc::make_mut(&mut task).spec).placement = placement.clone();
+    }
     Arrival {
         task,
         is_idle: leading.is_none(),
     }
+}
+
+/// Returns the placement that a deployment has yet to give a service. The deployment may wait for another member of
+/// the group, whose move the old constraints would prevent.
+fn coming_placement<'a>(store: &'a Store, service: &Service) -> Option<&'a Placement> {
+    let name = &service.spec.name;
+    let stack = store.stack_by_name(service.spec.labels.get(NAMESPACE_LABEL)?)?;
+    let is_waiting = stack.is_deploying() && stack.steps.get(name)?.phase == StepPhase::Waiting;
+    is_waiting.then_some(&stack.revision.spec.service(name)?.spec.task.placement)
 }
 
 /// Fails if a group can move to no node at all. With `is_drain`, the tasks of replicated services that do not follow

@@ -4,6 +4,7 @@ mod drains;
 mod failures;
 mod groups;
 mod property;
+mod stacks;
 mod updates;
 
 use std::sync::Arc;

@@ -206,3 +206,35 @@ fn start_first_gets_a_warning_only_for_a_single_writer() {
         );
     }
 }
+
+#[test]
+fn a_reader_on_a_namesake_is_told_unless_a_constraint_keeps_it_there() {
+    let (mut world, _) = database(VolumeAffinity::Follow);
+    let id = world.create(with_task(writer("backup", 1, "rows"), |task| {
+        task.container.mounts[0].read_only = true;
+        task.placement.constraints = vec!["node.hostname==n2".into()];
+    }));
+    wait(&mut world);
+    assert!(DataTrouble::all(&world.store).is_empty());
+
+    world.update(id, |spec| {
+        *spec = with_task(spec.clone(), |task| task.placement.constraints.clear())
+    });
+    wait(&mut world);
+    assert_told(
+        &world,
+        id,
+        Condition::DataLeft,
+        Kind::DataLeft,
+        "volume use rows n1",
+    );
+
+    world
+        .request(ControlRequest::UseVolume {
+            name: "rows".into(),
+            node: N1,
+        })
+        .unwrap();
+    wait(&mut world);
+    assert!(DataTrouble::all(&world.store).is_empty());
+}

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
-use shoal_proto::object::Node;
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::object::{Node, Usage, Volume};
+use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::volume::Storage;
 
 use crate::constraint::all_match;
 use crate::store::{Store, attracts};
@@ -54,6 +56,48 @@ pub(crate) fn connected<'a>(store: &'a Store, spec: &'a ServiceSpec) -> Vec<&'a 
         }
     }
     found
+}
+
+/// Returns the volume of a single writer, with the writer's name, if a job or a reader has a namesake of its own
+/// although no constraint parts them. Release 0.3 has placed them so, and a backup then saves nothing.
+pub(crate) fn missed_by<'a>(store: &'a Store, spec: &ServiceSpec) -> Option<(&'a Volume, &'a str)> {
+    let writes = |spec: &ServiceSpec, name: &str| {
+        let mut written = spec.task.container.local_volumes();
+        spec.is_single() && !spec.mode.is_job() && written.any(|mount| mount.source == name)
+    };
+    let writer_of = |volume: &'a Volume| {
+        let mut slots = store.slots_of_volume(volume);
+        let (service, _) = slots.find(|(service, user)| {
+            user.usage == Usage::Using && writes(&service.spec, &volume.name)
+        })?;
+        Some((volume, service.spec.name.as_str()))
+    };
+    let fits = |node: NodeId| {
+        store
+            .node(node)
+            .is_some_and(|node| all_match(&spec.task.placement.constraints, node))
+    };
+
+    let mut names = shared_names(spec)
+        .filter(|name| !writes(spec, name) && store.volume_affinity(spec) != VolumeAffinity::None);
+    names.find_map(|name| {
+        let own = Vec::from_iter(
+            store
+                .volumes_of_service(&spec.name)
+                .filter(|own| own.name == name),
+        );
+        if own.is_empty()
+            || own
+                .iter()
+                .any(|own| own.storage != Storage::Folder || writer_of(own).is_some())
+        {
+            return None;
+        }
+        store
+            .volumes_named(name)
+            .filter(|other| fits(other.node))
+            .find_map(|other| writer_of(other))
+    })
 }
 
 /// Returns a warning for each volume from which the constraints of a service keep it away.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_proto::object::{Service, Standing, Usage, Volume};
 
 use super::Reason;
+use super::slots::is_surplus;
 use crate::store::Store;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,12 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
         None => match ambiguity(store, volume) {
             Some(reason) => explained(State::Ambiguous, reason),
             None if services(store, volume).is_empty() => (State::Unused, String::new()),
+            None if is_surplus(store, volume) && store.tasks_of_volume(volume).next().is_none() => {
+                (
+                    State::Unused,
+                    "kept for a replica that was scaled away".to_owned(),
+                )
+            }
             None => (State::InUse, String::new()),
         },
     }

@@ -109,7 +109,12 @@ impl Reason {
         };
         let older = last_resort(store, volume).map_or(String::new(), |copy| {
             let node = store.node_name(copy.node);
-            format!(", return to the older data on {node} with `shoal volume use {name} {node}`")
+            // `volume use` would choose the namesake.
+            let removal = match store.has_place_for(name, copy.node) {
+                true => "",
+                false => "remove the other volume of this name and then ",
+            };
+            format!(", {removal}return to the older data on {node} with `shoal volume use {name} {node}`")
         });
         format!("{first}{older}, or give up the data with `shoal volume forget {name} {node_name}`")
     }
