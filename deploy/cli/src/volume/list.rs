@@ -1,14 +1,13 @@
 //! The `volume ls` command.
 
 use clap::Args;
-use serde_json::Value;
-use shoal_api_types::ClusterVolume;
+use serde_json::json;
+use shoal_api_types::{ClusterVolume, Volume, VolumeList};
 
 use super::cluster;
 use crate::client::Filters;
 use crate::context::Context;
 use crate::listing::{Listing, Row, row, with_labels};
-use crate::look::Look as _;
 use crate::order::natural;
 
 const LISTING: Listing = Listing {
@@ -73,15 +72,17 @@ impl ListArgs {
             return self.of_cluster(context).await;
         }
 
-        let answer = context
+        let VolumeList {
+            mut volumes,
+            warnings,
+        } = context
             .client
             .get("/volumes")
             .filters(&Filters::parse(&self.filter)?)
-            .json()
+            .decode()
             .await?;
-        crate::look::warn(&answer);
-        let mut volumes: Vec<&Value> = answer.items("Volumes").iter().collect();
-        volumes.sort_by_cached_key(|volume| natural(volume.text("Name")));
+        crate::output::warnings(&warnings.unwrap_or_default());
+        volumes.sort_by_cached_key(|volume| natural(&volume.name));
         LISTING.print(
             self.format.as_deref(),
             self.quiet,
@@ -108,16 +109,16 @@ impl ListArgs {
     }
 }
 
-fn volume_row(volume: &Value) -> Row {
+fn volume_row(volume: Volume) -> Row {
     let row = row([
-        ("Name", volume.text("Name").to_owned()),
-        ("Driver", volume.text("Driver").to_owned()),
-        ("Scope", volume.text("Scope").to_owned()),
-        ("Mountpoint", volume.text("Mountpoint").to_owned()),
+        ("Name", volume.name),
+        ("Driver", volume.driver),
+        ("Scope", volume.scope),
+        ("Mountpoint", volume.mountpoint),
         ("Links", "N/A".to_owned()),
         ("Size", "N/A".to_owned()),
     ]);
-    with_labels(row, volume.at("Labels"))
+    with_labels(row, &json!(volume.labels))
 }
 
 fn cluster_row(volume: &ClusterVolume) -> Row {
