@@ -104,7 +104,8 @@ fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Resu
 }
 
 #[test]
-fn a_restarted_worker_receives_more_assignments_than_fit_one_message() -> anyhow::Result<()> {
+fn in_long_runs_a_restarted_worker_receives_more_assignments_than_fit_one_message()
+-> anyhow::Result<()> {
     let lab = Lab::up("parts", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let on_worker = "--constraint node.role==worker";

@@ -481,7 +481,8 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
 fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Result<()> {
     let lab = Lab::up("again", 1, 1)?;
     lab.load_image(&["w1"])?;
-    let flags = "--stop-grace-period 30s --constraint node.role==worker --mount src=data,dst=/data";
+    let flags = "--stop-grace-period 30s --constraint node.role==worker --mount src=data,dst=/data \
+        --label shoal.volume-affinity=required";
     let script = "trap 'sleep 1; echo clean >> /data/log; exit' TERM; echo start >> /data/log; \
         while :; do sleep 0.1; done";
     let log_is = |expected: &str| {

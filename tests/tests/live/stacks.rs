@@ -67,6 +67,7 @@ fn a_stack_of_docker_is_taken_over_without_a_new_task() -> anyhow::Result<()> {
     shop.write("page", "first")?;
     shop.write(".env", "WHO=nobody")?;
     shop.write("web.env", r#"PASSWORD="hunter2""#)?;
+    lab.ok("m1", "volume create outer")?;
     shop.docker("deploy --detach -c compose.yaml shop")?;
     lab.ok("m1", "service scale --detach shop_web=2")?;
     shop.await_log("| hello world", 2)?;
