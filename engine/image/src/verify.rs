@@ -188,8 +188,13 @@ fn check_layer<'a>(
 ) -> State {
     let layers = &inner.layers;
     if layers.is_intact(layer) {
-        let is_touched = layers.is_touched(layer);
-        if !is_touched
+        // The store may have moved to a file system that allows whiteouts. Times show that only by chance.
+        let may_convert = depth == Depth::Full
+            && layers
+                .record(layer)
+                .is_some_and(|record| record.needs_copies());
+        if !may_convert
+            && !layers.is_touched(layer)
             && (depth == Depth::Quick || layers.write_tar(layer, &mut io::sink()).is_ok())
         {
             return State::Intact;

@@ -197,7 +197,8 @@ fn images_delete_files_on_overlayfs_and_after_a_move_from_there() -> anyhow::Res
         daemon.line("rm first second")?;
         ensure!(daemon.line(list)? == "kept");
         daemon.stop()?;
-        shell("cp -a a/data moved")
+        // If a layer's record is copied last, no time shows the move.
+        shell("cp -a a/data moved; touch moved/image/layers/*/layer.json")
     };
     shell(
         "mkdir -p lower upper work a/data; \
