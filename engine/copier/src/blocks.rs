@@ -84,7 +84,7 @@ pub(crate) fn read_blocks(
 }
 
 /// Reads a block. Bytes beyond the end of the file count as zeros.
-fn fill(file: &File, block: &mut [u8], offset: u64) -> io::Result<()> {
+pub(crate) fn fill(file: &File, block: &mut [u8], offset: u64) -> io::Result<()> {
     let mut length = 0;
     while length < block.len() {
         match file.read_at(&mut block[length..], offset + length as u64) {

@@ -15,6 +15,14 @@ pub enum Pass {
     Early,
     /// Nothing writes to the source, and the copy is verified.
     Last,
+    /// As `Last`, but further passes will follow, and no task waits for this one.
+    Repeated,
+}
+
+impl Pass {
+    pub(crate) fn is_verified(self) -> bool {
+        self != Self::Early
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,6 +49,13 @@ struct Counters {
 }
 
 impl Control {
+    pub fn cancelled_by(token: CancellationToken) -> Self {
+        Self {
+            token,
+            counters: Arc::default(),
+        }
+    }
+
     /// Fails this pass and all later ones. Once the call of the pass has returned, nothing touches its folder.
     pub fn cancel(&self) {
         self.token.cancel();

@@ -47,6 +47,10 @@ impl Inode<'_> {
     }
 
     pub(crate) fn attributes(self) -> io::Result<Vec<Attribute>> {
+        if matches!(self, Self::Named(folder, name) if !folder.may_have_attributes(name)) {
+            return Ok(Vec::new());
+        }
+
         let list = sized(|buffer| match self {
             Self::Open(file) => fs::flistxattr(file, buffer),
             Self::Named(folder, name) => fs::llistxattr(path_of(folder, name), buffer),

@@ -1,10 +1,12 @@
-//! Makes a folder equal to another one, over a reliable byte stream.
+//! Makes a folder equal to another one, over a reliable byte stream or on one machine.
 //!
 //! One side calls [`send()`], and the other [`receive()`]. Each pass takes a stream of its own:
 //! 1. The sender lists its files. The receiver compares that list with its folder, and checks its space.
 //! 2. The receiver asks for each file that may differ, with the hashes of the blocks that it has. The sender
 //!    answers with the bytes that differ. No request waits for an answer.
-//! 3. The receiver flushes its disk. In the last pass, both sides list their files again, and compare digests.
+//! 3. The receiver flushes its disk. Unless the pass is early, both sides list their files again, and compare digests.
+//!
+//! [`mirror()`] does the same on one machine, without a stream.
 //!
 //! ## Design notes
 //! - The receiver patches its folder in place. After an interruption, the next pass reads the files that have
@@ -20,12 +22,13 @@ mod inode;
 pub mod message;
 mod receive;
 mod send;
+mod stamps;
 mod tree;
 mod walk;
 
 pub use control::{Control, Pass, Progress};
 pub use error::Error;
-pub use receive::{Summary, Target, receive};
+pub use receive::{Mirrored, Reserve, Summary, Target, mirror, receive, require_room};
 pub use send::{Source, send};
 
 #[cfg(test)]

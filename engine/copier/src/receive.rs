@@ -2,6 +2,8 @@
 
 mod disk;
 mod known;
+mod local;
+mod patch;
 mod plan;
 mod spool;
 mod write;
@@ -18,16 +20,18 @@ use shoal_engine_sys::fs::drop_cached;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::disk::Disk;
+pub use self::disk::{Reserve, require_room};
 use self::known::Known;
-use self::plan::{Plan, Step};
-use self::write::Writer;
+pub use self::local::{Mirrored, mirror};
+use self::plan::{Plan, Step, take_entry};
+use self::write::{Contents, Writer};
 use crate::blocks::{BlockHash, read_blocks};
 use crate::connection::{self, Inbox, Outbox};
 use crate::control::{Control, Pass};
 use crate::error::{Context, Error, UNEXPECTED};
 use crate::message::{Block, Body, Hello, Request, VERSION};
 use crate::tree::Tree;
-use crate::walk::Walk;
+use crate::walk::{Purpose, Walk};
 
 /// Missing folders are created. Their parent must be closed to users, because a copy can hold setuid files.
 #[derive(Debug, Clone)]
@@ -43,10 +47,12 @@ pub struct Target {
 pub struct Summary {
     /// Names that were made, changed or removed. A removed folder counts once.
     pub changed_entries: u64,
-    /// Contents that crossed the stream.
+    /// Contents that crossed the stream, or that a mirror has written or cloned.
     pub sent_bytes: u64,
     /// Size of the source's files without their holes.
     pub total_bytes: u64,
+    /// Whether no name has changed in the minute before the list, and no file since.
+    pub is_quiet: bool,
 }
 
 /// Runs one pass. After a success, the copy is on disk.
@@ -73,7 +79,7 @@ fn run(
     let hash = BlockHash::new(&hash_key)?;
     outbox.put(Body::Hello(Hello {
         version: VERSION,
-        is_last_pass: target.pass == Pass::Last,
+        is_last_pass: target.pass.is_verified(),
         hash_key,
     }))?;
     outbox.flush()?;
@@ -84,12 +90,18 @@ fn run(
     make_folder(&target.folder)?;
     make_folder(&target.state_folder)?;
     let mut known = Known::open(&target.state_folder, origin).map_err(Error::State)?;
-    let mut disk = Disk::open(&target.folder)?;
-    let plan = Plan::make(inbox, target, &mut known, &mut disk, control)?;
+    let reserve = match target.pass {
+        Pass::Repeated => Reserve::Large,
+        Pass::Early | Pass::Last => Reserve::Small,
+    };
+    let mut disk = Disk::open(&target.folder, reserve)?;
+    let entries = |previous: Option<&_>| take_entry(inbox, previous);
+    let plan = Plan::make(entries, target, &mut known, &mut disk, control)?;
     control.begin(plan.progress);
     let is_resumed = known.begin_writing().map_err(Error::State)?;
 
-    let mut writer = Writer::new(target, inbox, &mut known, &mut disk, control)?;
+    let contents = Contents::Remote(inbox);
+    let mut writer = Writer::new(target, contents, &mut known, &mut disk, control)?;
     writer.remove(&plan)?;
     let summary = side_by_side(
         control,
@@ -178,11 +190,11 @@ fn request_files(
 }
 
 fn verify(inbox: &mut Inbox, target: &Target, control: &Control) -> Result<(), Error> {
-    if target.pass == Pass::Early {
+    if !target.pass.is_verified() {
         return Ok(());
     }
 
-    let own = Walk::new(&target.folder, control)?.digest()?;
+    let own = Walk::new(&target.folder, control, Purpose::ListAndDigest)?.digest()?;
     match inbox.take()? {
         Body::Digest(digest) if digest == own => Ok(()),
         Body::Digest(_) => Err(Error::Differs),

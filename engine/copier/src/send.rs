@@ -1,14 +1,11 @@
 //! The side that has the data. It keeps nothing between passes.
 
-use std::fs::File;
-use std::io;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use rustix::fs::OFlags;
-use shoal_engine_sys::fs::sync_filesystem;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::blocks::{BlockHash, HASH_BYTES, PIECE_BYTES, read_blocks};
@@ -16,16 +13,10 @@ use crate::connection::{self, Inbox, Outbox};
 use crate::control::{Control, Pass};
 use crate::error::{Context, Error, UNEXPECTED};
 use crate::inode::Inode;
-use crate::message::{Block, Body, Origin, Request, VERSION};
+use crate::message::{Block, Body, Request, VERSION};
+use crate::stamps::{Flusher, origin};
 use crate::tree::{Tree, is_plain, unless_gone};
 use crate::walk::Walk;
-
-/// ext4, XFS and Btrfs stamp a file at the first store into a clean mapped page. Others, such as tmpfs, may not.
-const STAMPING_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
-/// A long `write` stamps first and changes bytes later, and older kernels have coarse stamps.
-const SETTLING_SECONDS: i64 = 60;
-/// Each flush of a file waits for the disk. After so many, one flush of the file system serves all other files.
-const SINGLE_FLUSHES: u64 = 32;
 
 #[derive(Debug, Clone)]
 pub struct Source {
@@ -46,7 +37,7 @@ pub async fn send(
             inbox,
             outbox,
             control: &control,
-            flushes: 0,
+            flusher: Flusher::default(),
         };
         sender
             .serve(&source)
@@ -59,7 +50,7 @@ struct Sender<'a> {
     inbox: Inbox,
     outbox: Outbox,
     control: &'a Control,
-    flushes: u64,
+    flusher: Flusher,
 }
 
 impl Sender<'_> {
@@ -70,14 +61,15 @@ impl Sender<'_> {
         if hello.version != VERSION {
             return Err(Error::Protocol("another version: upgrade the older node"));
         }
-        if hello.is_last_pass != (source.pass == Pass::Last) {
+        if hello.is_last_pass != source.pass.is_verified() {
             return Err(Error::Protocol("a request for another kind of pass"));
         }
         let hash = BlockHash::new(&hello.hash_key)?;
 
         let mut tree = Tree::open(&source.folder)?;
         self.outbox.put(Body::Origin(origin(&tree, source.now)?))?;
-        let stamps = self.list(source)?;
+        let mut walk = Walk::new(&source.folder, self.control, source.pass.into())?;
+        self.list(&mut walk)?;
 
         loop {
             match self.take()? {
@@ -89,26 +81,19 @@ impl Sender<'_> {
             }
         }
 
-        if source.pass == Pass::Last {
+        if source.pass.is_verified() {
             self.outbox.flush()?;
-            let mut walk = Walk::new(&source.folder, self.control)?;
-            let digest = walk.digest()?;
-            if walk.stamps() != stamps {
-                return Err(Error::Changed(source.folder.display().to_string()));
-            }
+            let digest = walk.confirmed_digest(&source.folder)?;
             self.outbox.put(Body::Digest(digest))?;
         }
         self.outbox.flush()
     }
 
-    /// Sends the list, and returns the hash of its stamps.
-    fn list(&mut self, source: &Source) -> Result<u64, Error> {
-        let mut walk = Walk::new(&source.folder, self.control)?;
+    fn list(&mut self, walk: &mut Walk<'_>) -> Result<(), Error> {
         while let Some(entry) = walk.next()? {
             self.outbox.put(Body::Entry(Box::new(entry)))?;
         }
-        self.outbox.put(Body::End(()))?;
-        Ok(walk.stamps())
+        self.outbox.put(Body::End(()))
     }
 
     fn answer(
@@ -123,7 +108,7 @@ impl Sender<'_> {
             return self.outbox.put(Body::Gone(()));
         };
         if request.needs_flush {
-            self.flush(&file).cannot("flush", path)?;
+            self.flusher.flush(&file).cannot("flush", path)?;
         }
 
         let mut next = self.take_hash()?;
@@ -174,17 +159,6 @@ impl Sender<'_> {
         self.outbox.put(Body::Data(Block { offset, bytes }))
     }
 
-    /// A store into a dirty mapped page changes no stamp. So a flush must come between the taking of a stamp and
-    /// the reading. The list has taken all stamps before the first request.
-    fn flush(&mut self, file: &File) -> io::Result<()> {
-        self.flushes += 1;
-        match self.flushes {
-            ..SINGLE_FLUSHES => file.sync_data(),
-            SINGLE_FLUSHES => sync_filesystem(file),
-            _ => Ok(()),
-        }
-    }
-
     fn take_hash(&mut self) -> Result<Option<Block>, Error> {
         match self.take()? {
             Body::Have(block) => Ok(Some(block)),
@@ -213,19 +187,4 @@ impl Sender<'_> {
         let _ = self.outbox.put(Body::Failed(reason));
         let _ = self.outbox.flush();
     }
-}
-
-fn origin(tree: &Tree, now: SystemTime) -> Result<Origin, Error> {
-    const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-
-    let kind = rustix::fs::fstatfs(&tree.root)
-        .cannot("examine", b"")?
-        .f_type;
-    let now = now.duration_since(UNIX_EPOCH).ok();
-    Ok(Origin {
-        boot_id: std::fs::read(BOOT_ID).cannot("read", BOOT_ID.as_bytes())?,
-        settled_before: now
-            .filter(|_| STAMPING_FILE_SYSTEMS.contains(&(kind as u32)))
-            .map(|now| now.as_secs() as i64 - SETTLING_SECONDS),
-    })
 }

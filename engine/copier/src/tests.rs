@@ -173,6 +173,17 @@ impl Pair {
         summary
     }
 
+    fn mirror(&self, pass: Pass) -> Result<Summary, Error> {
+        let source = self.source(pass);
+        crate::mirror(
+            &source.folder,
+            self.target(pass),
+            source.now,
+            &self.receiver,
+        )?
+        .finish(&self.receiver)
+    }
+
     #[track_caller]
     fn assert_equal(&self) {
         // rsync overlooks surplus hard links.

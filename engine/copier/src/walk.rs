@@ -12,11 +12,29 @@ use rustix::fs::{FileType, StatxAttributes, makedev};
 use shoal_engine_sys::fs::link_text;
 
 use crate::blocks::PAGE_BYTES;
-use crate::control::Control;
+use crate::control::{Control, Pass};
 use crate::error::{Context, Error};
 use crate::inode::Inode;
 use crate::message::{Entry, Metadata, Stamp};
 use crate::tree::{MAX_PATH_BYTES, Tree, unless_gone};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Each change of an attribute also changes the stamp, so the entries need none.
+    Stamps,
+    List,
+    ListAndDigest,
+}
+
+impl From<Pass> for Purpose {
+    fn from(pass: Pass) -> Self {
+        if pass.is_verified() {
+            Self::ListAndDigest
+        } else {
+            Self::List
+        }
+    }
+}
 
 pub(crate) struct Walk<'a> {
     tree: Tree,
@@ -27,10 +45,13 @@ pub(crate) struct Walk<'a> {
     /// The first path of each file with hard links, by device and inode.
     first_paths: HashMap<(u64, u64), Vec<u8>>,
     stamps: DefaultHasher,
+    purpose: Purpose,
+    /// `None` unless the purpose asks for it.
+    digest: Option<digest::Context>,
 }
 
 impl<'a> Walk<'a> {
-    pub(crate) fn new(root: &Path, control: &'a Control) -> Result<Self, Error> {
+    pub(crate) fn new(root: &Path, control: &'a Control, purpose: Purpose) -> Result<Self, Error> {
         Ok(Self {
             tree: Tree::open(root)?,
             control,
@@ -38,6 +59,9 @@ impl<'a> Walk<'a> {
             waiting: vec![(0, Vec::new())],
             first_paths: HashMap::new(),
             stamps: DefaultHasher::new(),
+            purpose,
+            digest: (purpose == Purpose::ListAndDigest)
+                .then(|| digest::Context::new(&digest::SHA256)),
         })
     }
 
@@ -51,7 +75,11 @@ impl<'a> Walk<'a> {
             self.path.extend(name);
 
             if let Some(entry) = unless_gone(self.visit()).cannot("copy", &self.path)? {
-                entry.stamp.hash(&mut self.stamps);
+                (&entry.path, entry.stamp).hash(&mut self.stamps);
+                if let Some(digest) = &mut self.digest {
+                    digest.update(&entry.path.encode_length_delimited_to_vec());
+                    digest.update(&entry.metadata.encode_length_delimited_to_vec());
+                }
                 return Ok(Some(entry));
             }
         }
@@ -60,17 +88,19 @@ impl<'a> Walk<'a> {
 
     /// Walks to the end, and returns the digest of the paths and their metadata.
     pub(crate) fn digest(&mut self) -> Result<Vec<u8>, Error> {
-        let mut digest = digest::Context::new(&digest::SHA256);
-        while let Some(entry) = self.next()? {
-            digest.update(&entry.path.encode_length_delimited_to_vec());
-            digest.update(&entry.metadata.encode_length_delimited_to_vec());
-        }
+        while self.next()?.is_some() {}
+        let digest = self.digest.take().expect("the walk keeps a digest");
         Ok(digest.finish().as_ref().to_vec())
     }
 
-    /// Returns a hash of the stamps so far. It differs between two walks if a file has changed.
-    pub(crate) fn stamps(&self) -> u64 {
-        self.stamps.finish()
+    /// Returns the digest of a walk that has ended, if a second one finds the same stamps.
+    pub(crate) fn confirmed_digest(&mut self, root: &Path) -> Result<Vec<u8>, Error> {
+        let mut second = Self::new(root, self.control, Purpose::Stamps)?;
+        while second.next()?.is_some() {}
+        if second.stamps.finish() != self.stamps.finish() {
+            return Err(Error::Changed(root.display().to_string()));
+        }
+        self.digest()
     }
 
     fn visit(&mut self) -> io::Result<Entry> {
@@ -78,7 +108,7 @@ impl<'a> Walk<'a> {
             return Err(io::Error::other("its path exceeds 64 KiB: shorten it"));
         }
 
-        let mut entry = describe(&mut self.tree, &self.path)?;
+        let mut entry = describe(&mut self.tree, &self.path, self.purpose)?;
         if entry.is_folder() {
             let mut children = self.tree.folder(&self.path)?.entries()?;
             children.sort_unstable_by(|one, other| other.name.cmp(&one.name));
@@ -102,7 +132,7 @@ impl<'a> Walk<'a> {
 }
 
 /// Returns the entry of one path, as if it were the first name of its file.
-pub(crate) fn describe(tree: &mut Tree, path: &[u8]) -> io::Result<Entry> {
+pub(crate) fn describe(tree: &mut Tree, path: &[u8], purpose: Purpose) -> io::Result<Entry> {
     let (folder, name) = tree.locate(path)?;
     let inode = Inode::Named(folder, name);
     let status = inode.status()?;
@@ -116,7 +146,10 @@ pub(crate) fn describe(tree: &mut Tree, path: &[u8]) -> io::Result<Entry> {
         gid: status.stx_gid,
         modified: status.stx_mtime.into(),
         device_number: makedev(status.stx_rdev_major, status.stx_rdev_minor),
-        attributes: inode.attributes()?,
+        attributes: match purpose {
+            Purpose::Stamps => Vec::new(),
+            _ => inode.attributes()?,
+        },
         ..Metadata::default()
     };
     let kind = FileType::from_raw_mode(metadata.mode);

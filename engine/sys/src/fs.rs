@@ -535,6 +535,30 @@ impl Directory {
         )?)
     }
 
+    /// Returns false only if the file has no extended attributes. A link is not followed.
+    ///
+    /// The call came with Linux 6.13. Without it, only a slow path through `/proc` leads from a handle to the list.
+    #[expect(unsafe_code, reason = "no library has this call yet")]
+    pub fn may_have_attributes(&self, name: &OsStr) -> bool {
+        const LISTXATTRAT: libc::c_long = 465;
+        let list = |name: &std::ffi::CStr| {
+            let folder = std::os::fd::AsRawFd::as_raw_fd(&self.as_fd());
+            let no_buffer = std::ptr::null_mut::<u8>();
+            // SAFETY: The name ends with a zero. With the size 0, the kernel writes nothing.
+            Ok(unsafe {
+                libc::syscall(
+                    LISTXATTRAT,
+                    folder,
+                    name.as_ptr(),
+                    libc::AT_SYMLINK_NOFOLLOW,
+                    no_buffer,
+                    0_usize,
+                )
+            })
+        };
+        rustix::path::Arg::into_with_c_str(name, list) != Ok(0)
+    }
+
     /// Like [`Self::rename`], but fails with `AlreadyExists` instead of replacing a file.
     pub fn rename_new(&self, name: &OsStr, to: &Self, to_name: &OsStr) -> io::Result<()> {
         let (name, to_name) = (one_name(name)?, one_name(to_name)?);

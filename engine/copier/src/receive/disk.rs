@@ -11,27 +11,53 @@ use crate::blocks::PAGE_BYTES;
 use crate::error::{Context, Error};
 
 const MIB: u64 = 1 << 20;
-/// The reserve is a twentieth of the disk, up to these limits.
-const MAX_RESERVE_BYTES: u64 = 2048 * MIB;
+/// The reserve is a twentieth of the inodes, up to this limit.
 const MAX_RESERVE_INODES: u64 = 50_000;
+/// An inode with its name.
+const INODE_BYTES: usize = 512;
 /// Others write to the disk, too, so the free space is read again after so many bytes.
 const CHECK_BYTES: u64 = 4 * MIB;
 /// A flush begins after so many bytes, and the one before must have ended by then.
 const FLUSH_BYTES: u64 = 64 * MIB;
 
+/// The part of a disk that a copy leaves free.
+#[derive(Debug, Clone, Copy)]
+pub enum Reserve {
+    /// For data that a task is going to use.
+    Small,
+    /// For a spare copy, which has to leave room for the growth of the volumes.
+    Large,
+}
+
+impl Reserve {
+    fn of(self, disk_bytes: u64) -> u64 {
+        match self {
+            Self::Small => (disk_bytes / 20).min(2048 * MIB),
+            Self::Large => (disk_bytes / 10).min(10_240 * MIB),
+        }
+    }
+}
+
+/// Fails unless so many bytes fit into the folder, beside the reserve.
+pub fn require_room(folder: &Path, bytes: u64, reserve: Reserve) -> Result<(), Error> {
+    Disk::open(folder, reserve)?.require(bytes, 1).map(drop)
+}
+
 pub(super) struct Disk {
     /// Is opened before the first write, so a flush reports every failed write.
     folder: Arc<Directory>,
+    reserve: Reserve,
     allowed_bytes: u64,
     dirty_bytes: u64,
     running_flush: Option<JoinHandle<std::io::Result<()>>>,
 }
 
 impl Disk {
-    pub(super) fn open(path: &Path) -> Result<Self, Error> {
+    pub(super) fn open(path: &Path, reserve: Reserve) -> Result<Self, Error> {
         let folder = Directory::open(path).cannot("open", path.as_os_str().as_bytes())?;
         Ok(Self {
             folder: Arc::new(folder),
+            reserve,
             allowed_bytes: 0,
             dirty_bytes: 0,
             running_flush: None,
@@ -54,7 +80,9 @@ impl Disk {
         }
 
         let free = status.f_bavail.saturating_mul(status.f_frsize);
-        let reserve = (status.f_blocks.saturating_mul(status.f_frsize) / 20).min(MAX_RESERVE_BYTES);
+        let reserve = self
+            .reserve
+            .of(status.f_blocks.saturating_mul(status.f_frsize));
         let usable = free.saturating_sub(reserve);
         if bytes > usable {
             return Err(Error::Space {
@@ -69,6 +97,15 @@ impl Disk {
 
     /// Must precede each write. The sizes in the list may be outdated or false.
     pub(super) fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.charge_shared(bytes, bytes.next_multiple_of(PAGE_BYTES))
+    }
+
+    /// As [`Self::charge`], for metadata. It may take a block of its own, but mostly shares its page with others.
+    pub(super) fn charge_inode(&mut self, bytes: usize) -> Result<(), Error> {
+        self.charge_shared(bytes, bytes + INODE_BYTES)
+    }
+
+    fn charge_shared(&mut self, bytes: usize, dirty_bytes: usize) -> Result<(), Error> {
         let bytes = bytes.next_multiple_of(PAGE_BYTES) as u64;
         if bytes > self.allowed_bytes {
             // Some file systems release the space of removed files only with a flush.
@@ -80,7 +117,7 @@ impl Disk {
         }
         self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
 
-        self.dirty_bytes += bytes;
+        self.dirty_bytes += dirty_bytes as u64;
         if self.dirty_bytes >= FLUSH_BYTES {
             self.await_flush()?;
             self.dirty_bytes = 0;

@@ -16,7 +16,7 @@ use crate::error::{Error, UNEXPECTED};
 use crate::inode::is_local;
 use crate::message::{Body, Entry};
 use crate::tree::{is_below, is_plain, precedes, split};
-use crate::walk::Walk;
+use crate::walk::{Purpose, Walk};
 
 pub(super) struct Plan {
     /// Paths to remove with all their contents, before the steps.
@@ -25,6 +25,8 @@ pub(super) struct Plan {
     /// All folders. They get their metadata after the steps, which change their times.
     pub(super) folders: Spool<Entry>,
     pub(super) progress: Progress,
+    /// Whether all stamps of the list are settled.
+    pub(super) is_quiet: bool,
 }
 
 /// A name to create, or a regular file to compare.
@@ -44,7 +46,7 @@ pub(super) struct Step {
 impl Plan {
     /// Fails if the result would not fit on the disk.
     pub(super) fn make(
-        inbox: &mut Inbox,
+        mut next_entry: impl FnMut(Option<&Entry>) -> Result<Option<Entry>, Error>,
         target: &Target,
         known: &mut Known,
         disk: &mut Disk,
@@ -56,6 +58,7 @@ impl Plan {
                 steps: Spool::new(&target.state_folder)?,
                 folders: Spool::new(&target.state_folder)?,
                 progress: Progress::default(),
+                is_quiet: true,
             },
             pass: target.pass,
             known,
@@ -66,10 +69,10 @@ impl Plan {
             released: Usage::default(),
         };
 
-        let mut walk = Walk::new(&target.folder, control)?;
+        let mut walk = Walk::new(&target.folder, control, Purpose::List)?;
         let mut next_own = walk.next()?;
         let mut previous = None;
-        while let Some(entry) = take_entry(inbox, previous.as_ref())? {
+        while let Some(entry) = next_entry(previous.as_ref())? {
             let mut namesake = None;
             while let Some(own) = next_own.take_if(|own| !precedes(&entry.path, &own.path)) {
                 next_own = walk.next()?;
@@ -153,6 +156,7 @@ impl Planner<'_> {
     }
 
     fn add(&mut self, entry: &Entry, own: Option<&Entry>) -> Result<(), Error> {
+        self.plan.is_quiet &= self.known.is_settled(entry);
         let progress = &mut self.plan.progress;
         progress.total_bytes = progress.total_bytes.saturating_add(entry.allocated_bytes);
         if entry.is_folder() {
@@ -174,13 +178,16 @@ impl Planner<'_> {
             is_present: own.is_some(),
             has_equal_metadata,
             // Knowing a file takes a flush at the source, for which stopped tasks should not wait.
-            will_be_known: self.pass == Pass::Early && self.known.is_settled(entry),
+            will_be_known: self.pass != Pass::Last && self.known.is_settled(entry),
         };
         self.plan.steps.push(&step, self.disk)
     }
 }
 
-fn take_entry(inbox: &mut Inbox, previous: Option<&Entry>) -> Result<Option<Entry>, Error> {
+pub(super) fn take_entry(
+    inbox: &mut Inbox,
+    previous: Option<&Entry>,
+) -> Result<Option<Entry>, Error> {
     match inbox.take()? {
         Body::Entry(entry) if may_follow(&entry, previous) && is_valid(&entry) => Ok(Some(*entry)),
         Body::Entry(_) => Err(Error::Protocol("an invalid list of files")),

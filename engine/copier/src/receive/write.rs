@@ -1,33 +1,38 @@
 //! Carries out a plan with the sender's answers.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 
-use rustix::fs::{FallocateFlags, FileType, Mode, OFlags};
-use rustix::io::Errno;
+use rustix::fs::{FileType, Mode};
 
 use super::disk::Disk;
 use super::known::Known;
+use super::local::Original;
+use super::patch::Patch;
 use super::plan::{Plan, Step};
 use super::spool::Spool;
 use super::{Summary, Target};
-use crate::blocks::{BLOCK_BYTES, PAGE_BYTES, ZEROS, is_zero};
+use crate::blocks::{BLOCK_BYTES, ZEROS};
 use crate::connection::Inbox;
 use crate::control::{Control, Pass};
 use crate::error::{Context, Error, UNEXPECTED, shown};
 use crate::inode::Inode;
 use crate::message::{Block, Body, Entry, Stamp};
 use crate::tree::Tree;
-use crate::walk::describe;
+use crate::walk::{Purpose, describe};
+
+/// The origin of the files' contents.
+pub(super) enum Contents<'a> {
+    Remote(&'a mut Inbox),
+    Local(Original),
+}
 
 pub(super) struct Writer<'a> {
     tree: Tree,
     pass: Pass,
-    inbox: &'a mut Inbox,
+    contents: Contents<'a>,
     known: &'a mut Known,
     disk: &'a mut Disk,
     control: &'a Control,
@@ -39,7 +44,7 @@ pub(super) struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(super) fn new(
         target: &Target,
-        inbox: &'a mut Inbox,
+        contents: Contents<'a>,
         known: &'a mut Known,
         disk: &'a mut Disk,
         control: &'a Control,
@@ -47,7 +52,7 @@ impl<'a> Writer<'a> {
         Ok(Self {
             tree: Tree::open(&target.folder)?,
             pass: target.pass,
-            inbox,
+            contents,
             known,
             disk,
             control,
@@ -68,6 +73,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn write(mut self, plan: &Plan) -> Result<Summary, Error> {
+        self.summary.is_quiet = plan.is_quiet;
         for step in plan.steps.read() {
             self.control.check()?;
             let step = step?;
@@ -85,7 +91,8 @@ impl<'a> Writer<'a> {
 
         for entry in self.linked.read() {
             let entry = entry?;
-            let own = describe(&mut self.tree, &entry.path).cannot("examine", &entry.path)?;
+            let own = describe(&mut self.tree, &entry.path, Purpose::Stamps)
+                .cannot("examine", &entry.path)?;
             self.known.add(&entry, own.stamp);
         }
         for entry in plan.folders.read() {
@@ -100,7 +107,7 @@ impl<'a> Writer<'a> {
     /// Accounts for an inode, a name and attributes.
     fn charge(&mut self, entry: &Entry) -> Result<(), Error> {
         self.disk
-            .charge(prost::Message::encoded_len(&entry.metadata))
+            .charge_inode(prost::Message::encoded_len(&entry.metadata))
     }
 
     /// Creates a name that needs no content.
@@ -124,7 +131,7 @@ impl<'a> Writer<'a> {
 
     fn finish_folder(&mut self, entry: &Entry) -> Result<(), Error> {
         let path = &entry.path;
-        if describe(&mut self.tree, path)
+        if describe(&mut self.tree, path, Purpose::List)
             .cannot("examine", path)?
             .metadata
             != entry.metadata
@@ -143,8 +150,9 @@ impl<'a> Writer<'a> {
         let entry = &step.entry;
         let path = &entry.path;
         let mut copy = Patch::open(&mut self.tree, step).cannot("write", path)?;
-        let is_current = self.take_blocks(entry, &mut copy)? == Some(entry.stamp);
-        if !is_current && self.pass == Pass::Last {
+        let is_current = self.fill(step, &mut copy)? == Some(entry.stamp);
+        self.summary.is_quiet &= is_current;
+        if !is_current && self.pass.is_verified() {
             return Err(Error::Changed(shown(path)));
         }
 
@@ -174,12 +182,21 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the stamp of the file that the sender has read. `None` if it is gone; the next pass removes its copy.
-    fn take_blocks(&mut self, entry: &Entry, copy: &mut Patch) -> Result<Option<Stamp>, Error> {
+    fn fill(&mut self, step: &Step, copy: &mut Patch) -> Result<Option<Stamp>, Error> {
+        let inbox = match &mut self.contents {
+            Contents::Remote(inbox) => inbox,
+            Contents::Local(original) => {
+                let written = &mut self.summary.sent_bytes;
+                return original.fill(step, copy, self.disk, self.control, written);
+            }
+        };
+
+        let entry = &step.entry;
         let size = entry.metadata.size;
         let room = |offset| size.saturating_sub(offset).min(BLOCK_BYTES as u64) as usize;
         let mut remaining_bytes = entry.allocated_bytes;
         let stamp = loop {
-            let done_bytes = match self.inbox.take()? {
+            let done_bytes = match inbox.take()? {
                 Body::Data(Block { offset, bytes }) if bytes.len() <= room(offset) => {
                     self.disk.charge(bytes.len())?;
                     copy.write(offset, &bytes).cannot("write", &entry.path)?;
@@ -203,58 +220,5 @@ impl<'a> Writer<'a> {
 
         self.control.advance(remaining_bytes);
         Ok(stamp)
-    }
-}
-
-/// A regular file of the copy while it gets its blocks.
-struct Patch {
-    file: File,
-    size: u64,
-    is_written: bool,
-}
-
-impl Patch {
-    fn open(tree: &mut Tree, step: &Step) -> io::Result<Self> {
-        let mut size = 0;
-        let file = if step.is_present {
-            let file = tree.file(&step.entry.path, OFlags::WRONLY)?;
-            size = file.metadata()?.len();
-            file
-        } else {
-            let (folder, name) = tree.locate(&step.entry.path)?;
-            folder.create_file(name, step.entry.metadata.mode & 0o777)?
-        };
-        Ok(Self {
-            file,
-            size,
-            is_written: false,
-        })
-    }
-
-    /// Writes some bytes. Their pages of zeros become holes.
-    fn write(&mut self, mut offset: u64, mut rest: &[u8]) -> io::Result<()> {
-        self.is_written = true;
-        while let Some(is_hole) = rest.chunks(PAGE_BYTES).next().map(is_zero) {
-            let pages = rest
-                .chunks(PAGE_BYTES)
-                .take_while(|page| is_zero(page) == is_hole);
-            let (run, later) = rest.split_at(pages.map(<[u8]>::len).sum());
-            let end = offset + run.len() as u64;
-
-            if !is_hole {
-                self.file.write_all_at(run, offset)?;
-                self.size = self.size.max(end);
-            } else if offset < self.size {
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                match rustix::fs::fallocate(&self.file, flags, offset, run.len() as u64) {
-                    Err(Errno::NOTSUP) => self.file.write_all_at(run, offset)?,
-                    other => other?,
-                }
-            }
-
-            offset = end;
-            rest = later;
-        }
-        Ok(())
     }
 }

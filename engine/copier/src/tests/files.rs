@@ -138,3 +138,39 @@ fn hard_links_follow_a_replaced_first_name() {
     pair.shell("ln -sf new a; ln -Pf a b; ln -f e d");
     pair.copy(Last);
 }
+
+#[test]
+fn a_mirror_writes_only_the_pages_that_differ() {
+    let pair = Pair::new("noise 1000000 >table");
+    pair.mirror(Early).unwrap();
+    pair.shell("noise 10 | put table 500000; fallocate -p -o 131072 -l 200000 table; truncate -s 900000 table");
+    assert_eq!(pair.mirror(Last).unwrap().sent_bytes, 2 * 4096);
+    pair.assert_equal();
+}
+
+#[test]
+fn as_root_a_mirror_clones_where_it_can() {
+    let pair = Pair::with_mounts(
+        "cd ..; truncate -s 400M image; mkfs.xfs -q -m reflink=1 image; mkdir xfs; mount -o loop image xfs
+        mkdir xfs/from xfs/disk; rmdir from disk; ln -s xfs/from xfs/disk .; noise 20000000 >from/table",
+    );
+    let free = || {
+        pair.shell("sync -f .; stat -f -c %f .")
+            .parse::<i64>()
+            .unwrap()
+    };
+    let before = free();
+    pair.mirror(Early).unwrap();
+    assert!(before - free() < 100);
+
+    for change in [
+        "truncate -s 999999 table",
+        "fallocate -p -l 70000 table",
+        "noise 5 | put table 3000000",
+        ": >table",
+    ] {
+        pair.shell(change);
+        pair.mirror(Last).unwrap();
+        pair.assert_equal();
+    }
+}

@@ -31,6 +31,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(32)))]
 
     #[test]
+    fn a_mirror_leaves_an_equal_copy(rounds in prop::collection::vec(script(), 1..4)) {
+        let pair = Pair::new("mkdir a b; seq 40000 | tee a/a a.b b/a >c; ln c a/b");
+        for changes in rounds {
+            pair.mirror(Early).unwrap();
+            pair.shell(&changes);
+            pair.mirror(Last).unwrap();
+            pair.assert_equal();
+        }
+        prop_assert_eq!(pair.mirror(Last).unwrap().changed_entries, 0);
+    }
+
+    #[test]
     fn the_last_pass_leaves_an_equal_copy(
         rounds in prop::collection::vec((script(), script(), 0..600_000_u64), 1..3),
     ) {
