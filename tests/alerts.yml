@@ -222,3 +222,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: 'The newest advisory is over a week old. Run "shoal advisory update"'}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_backup_problems{service="shop_db",kind="late"}', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShoalBackupProblem, eval_time: 30m}
+      - alertname: ShoalBackupProblem
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, service: shop_db, kind: late}
+            exp_annotations: {summary: 'Data is not protected as wanted (late). See "shoal doctor"'}

@@ -73,6 +73,11 @@ need_syft() {
   export SHOAL_SYFT
 }
 
+need_restic() {
+  SHOAL_RESTIC=$(from_conda restic=0.18.1 rclone)/bin
+  export SHOAL_RESTIC
+}
+
 need_traefik() {
   SHOAL_TRAEFIK=$(from_conda traefik=3.7.1)/bin/traefik
   export SHOAL_TRAEFIK
@@ -166,7 +171,7 @@ need_live() {
   need_hosts
   # docker.io provides dockerd for comparisons and a second version of docker's command line.
   need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl wireguard-go wireguard-tools
-  need e2fsprogs
+  need e2fsprogs xfsprogs
   need_servers
   need_python_clients
   need_browser
@@ -176,5 +181,6 @@ need_live() {
     need_build_clients
     need_cosign
     need_traefik
+    need_restic
   fi
 }

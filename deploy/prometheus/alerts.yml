@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: Task {{ $labels.service }}.{{ $labels.slot }} reaches its CPU limit most of the time
 
+      - alert: ShoalBackupProblem
+        expr: max by (service, kind) (shoal_backup_problems) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: Data is not protected as wanted ({{ $labels.kind }}). See "shoal doctor"
+
       - alert: ShoalServiceVulnerable
         expr: sum by (stack, service) (shoal_service_vulnerabilities{severity=~"high|critical"}) > 0
         for: 5m

@@ -112,11 +112,12 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         tokio::spawn(signals.obey(shutdown.clone(), reload, Arc::clone(&describe), folder));
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
-    let (servers, manager_streams) = Servers::new(settings.metrics_addr);
+    let worker = shoal_backup::Worker::new(engine.clone());
+    let (servers, manager_streams) = Servers::new(settings.metrics_addr, Arc::clone(&worker));
     let advisories = AdvisoryStore::new(&settings.engine.data_root, settings.advisories.clone());
     let node = open_node(&settings, &engine, servers, &advisories, access, &shutdown).await;
     node_cell.get_or_init(|| node.clone());
-    let operations = operations::start(&engine, &node, advisories, &shutdown);
+    let operations = operations::start(&engine, &node, advisories, worker, &shutdown);
     let audit_log = Arc::clone(&operations.audit_log);
     metrics::start(metrics, &engine, &node, &operations.exposure, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {

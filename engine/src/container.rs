@@ -48,6 +48,7 @@ pub(crate) mod file_access;
 pub(crate) mod file_watch;
 pub(crate) mod files;
 pub(crate) mod fills;
+mod freeze;
 mod image_mounts;
 mod inspect;
 pub(crate) mod instance;
@@ -115,6 +116,16 @@ impl Containers {
         let container = self.inner.containers.find(id)?;
         wait::for_start(&container).await;
         Ok(container)
+    }
+
+    /// Returns the ids of the plain containers that have a label.
+    pub fn with_label(&self, label: &str) -> Vec<String> {
+        let mut all = self.inner.containers.all();
+        all.retain(|one| {
+            let record = one.record();
+            record.internal.task.is_none() && record.config.labels.contains_key(label)
+        });
+        all.iter().map(|one| one.id.clone()).collect()
     }
 
     /// Returns the name of a container without waiting for its start; `None` if there is no such container.

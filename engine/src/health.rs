@@ -300,7 +300,15 @@ async fn check_periodically(
             continue;
         }
 
+        // A frozen container cannot answer, which tells nothing about its health.
+        let freezes = container.freezes.load(Ordering::Relaxed);
+        if freezes % 2 == 1 {
+            continue;
+        }
         let result = probe(inner, container, check).await;
+        if container.freezes.load(Ordering::Relaxed) != freezes {
+            continue;
+        }
         let (changed, status) = {
             let mut state = state(container);
             if state.task.is_none() {

@@ -46,6 +46,7 @@ mod plugins;
 mod record;
 mod remove;
 mod server;
+mod spare;
 mod transfer;
 mod usage;
 
@@ -73,6 +74,7 @@ pub(crate) use plugin_volume::Lease;
 use plugins::Plugins;
 pub(crate) use record::AccessGuard;
 use record::{Known, Record};
+pub use spare::{Role, Spare};
 pub use transfer::{Description, Incoming, Outgoing, Progress};
 pub use usage::CopyUsage;
 
@@ -81,6 +83,8 @@ pub(crate) const LOCAL: &str = "local";
 
 /// Label that marks anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
+/// Label of data that a backup or a standby copy has replaced, with its former name. Prunes spare such a volume.
+const REPLACED: &str = "shoal.replaced";
 
 /// Name of the directory that holds a volume's data.
 const DATA: &str = "_data";

@@ -12,6 +12,7 @@ mod sealed;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -77,6 +78,9 @@ pub struct BackupInfo {
     /// Node of the manager that made the backup.
     pub node: NodeId,
     pub created_at: Timestamp,
+    /// SHA-256 of the archives that a backup target has beside the state, by the names of their images.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub archives: BTreeMap<String, String>,
 }
 
 /// The state of a cluster at one moment.
@@ -84,6 +88,8 @@ pub struct BackupInfo {
 pub struct Backup {
     pub info: BackupInfo,
     pub(crate) store: Store,
+    /// Whether a restore has to assume that all nodes are lost, or that the cluster still runs elsewhere.
+    pub is_for_new_site: bool,
 }
 
 impl fmt::Debug for Backup {
@@ -106,8 +112,13 @@ impl ManagerHandle {
             cluster: cluster.id,
             node: self.inner.node_id(),
             created_at: self.inner.now(),
+            archives: BTreeMap::new(),
         };
-        Ok(Backup { info, store })
+        Ok(Backup {
+            info,
+            store,
+            is_for_new_site: false,
+        })
     }
 }
 
@@ -139,7 +150,11 @@ impl Backup {
         }
 
         let store = restoring.finish().map_err(BackupError::Store)?;
-        Ok(Self { info, store })
+        Ok(Self {
+            info,
+            store,
+            is_for_new_site: false,
+        })
     }
 
     /// Returns the backup as a stream, which is produced while it is read.

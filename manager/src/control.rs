@@ -108,6 +108,7 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
             ObjectKey::Task(_)
             | ObjectKey::Tag(_)
             | ObjectKey::KeptImage(_)
+            | ObjectKey::Protection(_)
             | ObjectKey::Stack(_)
             | ObjectKey::Volume(_),
         ) => Reply::Done,

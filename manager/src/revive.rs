@@ -89,7 +89,7 @@ impl Manager {
             read_state(options).await?
         };
         let loss = (!is_complete).then(|| recovery::describe_loss(&state.store));
-        replace_group(options, state, None, None).await?;
+        replace_group(options, state, None, None, false).await?;
         Ok(loss.inspect(|loss| tracing::warn!("{loss}")))
     }
 
@@ -112,7 +112,14 @@ impl Manager {
             store: backup.store,
             ..State::default()
         };
-        replace_group(options, state, Some(backup.info.node), present).await
+        replace_group(
+            options,
+            state,
+            Some(backup.info.node),
+            present,
+            backup.is_for_new_site,
+        )
+        .await
     }
 
     /// Renames the files of the manager, after the cluster was recovered without it. Returns their new
@@ -149,6 +156,7 @@ async fn replace_group(
     state: State,
     replaces: Option<NodeId>,
     present: Option<Store>,
+    is_new_site: bool,
 ) -> Result<(), Failure> {
     options.adopt_level(state.store.level()).await?;
     // A new manager is locked before its disk gets any state.
@@ -158,8 +166,9 @@ async fn replace_group(
 
     let present = present.unwrap_or_default();
     let options = options.clone();
-    let writing =
-        shoal_kit::blocking::run(move || write_group(&options, state, replaces, &present));
+    let writing = shoal_kit::blocking::run(move || {
+        write_group(&options, state, replaces, &present, is_new_site)
+    });
     writing.await.map_err(|error| internal(&error))?
 }
 
@@ -292,6 +301,7 @@ fn write_group(
     mut state: State,
     replaces: Option<NodeId>,
     present: &Store,
+    is_new_site: bool,
 ) -> Result<(), Failure> {
     let raft_id = (options.entropy.next_u64() >> 1).max(1);
     let node = options.identity.node_id();
@@ -301,6 +311,7 @@ fn write_group(
         member: ManagerMember { raft_id, addr },
         replaces,
         displaced: recovery::managers(present),
+        is_new_site,
     };
     let now = options.clock.now();
     let mut version = recovery::next_version(&state.store, now);

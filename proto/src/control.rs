@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::BackupRequest;
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use crate::image::{ImageReport, Tag};
 use crate::object::{
@@ -162,6 +163,7 @@ pub enum ControlRequest {
     },
     /// Gives the data of a volume up. Nothing is deleted on its node.
     ForgetVolume(VolumeId),
+    Backups(BackupRequest),
     /// The report of a node about its volumes. Not part of the user API.
     ReportVolumes {
         node: NodeId,

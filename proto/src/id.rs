@@ -197,6 +197,8 @@ ids! {
     StackId,
     /// Id of a named local volume. All its copies share it; namesakes on other nodes have other ids.
     VolumeId,
+    /// Id of the record of a service's backups. It follows from the name of the service.
+    ProtectionId,
 }
 
 /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
@@ -217,6 +219,12 @@ impl VolumeId {
     /// Returns an id that all managers compute alike. `seed` must never repeat.
     pub fn of(seed: &str) -> Self {
         Self(hash(seed))
+    }
+}
+
+impl ProtectionId {
+    pub fn of(service: &str) -> Self {
+        Self(hash(service))
     }
 }
 

@@ -101,6 +101,8 @@ pub enum Feature {
     ReturningNodes,
     /// The store knows the named local volumes, and nodes move them.
     Volumes,
+    /// Volumes have backups and standby copies.
+    Backups,
 }
 
 impl Feature {
@@ -145,7 +147,8 @@ impl Feature {
             | Self::StopDelay
             | Self::Interruptions
             | Self::ReturningNodes
-            | Self::Volumes => 4,
+            | Self::Volumes
+            | Self::Backups => 4,
         }
     }
 

@@ -5,6 +5,7 @@
 //! I/O.
 
 pub mod assignment;
+pub mod backup;
 pub mod bandwidth;
 pub mod boolean;
 pub mod cause;

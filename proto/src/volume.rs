@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, VolumeId};
 use crate::spec::RegistryAuth;
+use crate::time::Timestamp;
 
 /// Identifies the data of a copy. A node stores the mark beside the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,10 +54,12 @@ pub enum Duty {
     Receive(Transfer),
     /// Another node has confirmed the current copy, so this node hides its own for a week.
     Retire,
-    /// The current copy may be lost, so this node's retired copy does not expire.
+    /// The node's hidden copies do not expire: it is a standby, or the current copy may be lost.
     Keep,
     /// Another copy is current or may be. This one stays closed and untouched.
     Close,
+    /// A backup or a standby copy has replaced this copy, which becomes a volume of another name.
+    SetAside,
 }
 
 /// The way to the current copy for a node that has no copy with the record's mark.
@@ -69,6 +72,9 @@ pub enum Origin {
     Unmarked,
     /// The whole copy of this epoch gets the mark and the name, even if it is hidden. Without one, tasks wait.
     Copy { epoch: u64 },
+    /// The standby or restored copy of this time, or else of a later one, gets the mark and the name. An older copy
+    /// that has the name is set aside.
+    Point { at: Timestamp },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,9 +122,28 @@ pub enum CopyState {
     },
     /// Hidden and whole, but outdated.
     Retired,
+    /// Hidden, and equal to the volume at this time.
+    Standby {
+        at: Timestamp,
+    },
+    /// Hidden, and equal to a backup. The time is that of the request.
+    Restored {
+        at: Timestamp,
+    },
     /// A user has removed the volume. The node remembers that while it has a record, because a volume that is
     /// merely missing was not given up.
     Removed,
+}
+
+impl CopyState {
+    /// Returns the time of a copy that [`Origin::Point`] with the time `wanted` may open.
+    pub fn point_for(self, wanted: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::Standby { at } if at >= wanted => Some(at),
+            Self::Restored { at } if at == wanted => Some(at),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

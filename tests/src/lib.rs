@@ -1,6 +1,7 @@
 //! Harness of the live tests and benchmarks: starts a lab of several hosts on this machine, runs
 //! the docker CLI against each host, serves images, and waits for conditions with deadlines.
 
+pub mod backups;
 pub mod browser;
 pub mod builds;
 pub mod command;

@@ -124,6 +124,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-operations",
         &[
+            "shoal-backup",
             "shoal-advisory",
             "shoal-agent",
             "shoal-api-types",
@@ -188,8 +189,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "shoal-backup",
+        &[
+            "shoal-proto",
+            "shoal-engine",
+            "shoal-engine-sys",
+            "shoal-copier",
+        ],
+    ),
+    (
         "shoal-executor",
         &[
+            "shoal-backup",
             "shoal-proto",
             "shoal-kit",
             "shoal-manager",
@@ -203,6 +214,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal",
         &[
+            "shoal-backup",
             "shoal-executor",
             "shoal-proto",
             "shoal-kit",

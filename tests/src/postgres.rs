@@ -6,12 +6,20 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::command::run_with_input;
+use crate::command::{CommandOutput, run_with_input};
 use crate::lab::Lab;
 use crate::servers;
 use crate::wait::until;
 
 const IMAGE: &str = "127.0.0.1:9/postgres";
+
+/// Begins the error for a copy of the database that is damaged.
+pub const INCONSISTENT: &str = "the copy is inconsistent";
+
+/// Has one row if the balances agree.
+const SUMS: &str =
+    "select sum(abalance) from pgbench_accounts union select sum(tbalance) from pgbench_tellers
+    union select sum(bbalance) from pgbench_branches union select sum(delta) from pgbench_history";
 
 /// pgbench's own transaction, except that the history names the client.
 const TRANSACTION: &str = r"\set aid random(1, 100000 * :scale)
@@ -121,6 +129,25 @@ impl<'a> Postgres<'a> {
         gaps.max().context("pgbench has logged no transactions")
     }
 
+    /// Recovers the database in a volume of a host, and fails unless its balances agree. The volume is removed.
+    pub fn check_copy(&self, host: &str, volume: &str) -> anyhow::Result<()> {
+        let line = format!(
+            "run --rm -i --network none --user web -v {volume}:/data {IMAGE} postgres --single -D /data/postgres postgres"
+        );
+        let sql = format!(
+            "select concat('sums=', count(*), ' accounts=', (select count(*) from pgbench_accounts)) from ({}) as sums\n",
+            SUMS.replace('\n', " ")
+        );
+        let command = self
+            .lab
+            .docker_command(host, &Vec::from_iter(line.split(' ')));
+        let CommandOutput { out, err, .. } = run_with_input(command, sql.as_bytes())?;
+        self.lab.ok(host, &format!("volume rm {volume}"))?;
+        let expected = format!("\"sums=1 accounts={}\"", self.scale * 100_000);
+        ensure!(out.contains(&expected), "{INCONSISTENT}: {out}{err}");
+        Ok(())
+    }
+
     fn await_commits(&self) -> anyhow::Result<Duration> {
         let mut first = None;
         until(120, "pgbench commits transactions", || {
@@ -171,10 +198,7 @@ impl<'a> Postgres<'a> {
             );
         }
 
-        let sums = self.query(
-            "select sum(abalance) from pgbench_accounts union select sum(tbalance) from pgbench_tellers
-             union select sum(bbalance) from pgbench_branches union select sum(delta) from pgbench_history",
-        )?;
+        let sums = self.query(SUMS)?;
         ensure!(sums.lines().count() == 1, "the sums differ: {sums}");
         Ok(())
     }

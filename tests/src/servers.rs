@@ -16,6 +16,22 @@ pub fn redis() -> anyhow::Result<Vec<u8>> {
     root.finish()
 }
 
+/// Returns the path of `restic` or `rclone`.
+pub fn backup_tool(name: &str) -> anyhow::Result<String> {
+    let folder =
+        std::env::var("SHOAL_RESTIC").context("SHOAL_RESTIC names no folder: use tests/run")?;
+    Ok(format!("{folder}/{name}"))
+}
+
+/// Returns an archive with `restic`.
+pub fn restic() -> anyhow::Result<Vec<u8>> {
+    let mut root = Root::default();
+    root.add_program(&backup_tool("restic")?, "usr/bin/restic")?;
+    // This build needs the loader, although it has no libraries.
+    root.add_program("/bin/true", "usr/bin/true")?;
+    root.finish()
+}
+
 /// Returns an archive with `nginx`, but without a configuration.
 pub fn nginx() -> anyhow::Result<Vec<u8>> {
     let mut root = Root::default();

@@ -38,6 +38,9 @@ pub trait VolumeDisk: Send + Sync + 'static {
     /// Hides a closed copy. Fails while a running container uses it.
     async fn retire(&self, copy: &CopyReport) -> Result<(), Failure>;
 
+    /// Turns a closed copy into a volume of another name. Fails while a running container uses it.
+    async fn set_aside(&self, copy: &CopyReport) -> Result<(), Failure>;
+
     /// Forgets that a user has removed the copy.
     async fn drop_tombstone(&self, copy: &CopyReport) -> Result<(), Failure>;
 

@@ -41,7 +41,7 @@ fn reason(view: &View, name: &str) -> Option<&'static str> {
         // The leader may have minted a new volume before it heard of the node's namesake, which then takes its place.
         let is_new = !is_closed && !view.copies.has_trace_of(record);
         reason = Some(match record.duty {
-            Duty::Close | Duty::Retire | Duty::Keep => continue,
+            Duty::Close | Duty::SetAside | Duty::Retire | Duty::Keep => continue,
             Duty::Receive(_) => "it is moving to this node",
             Duty::Send(transfer) if transfer.is_last_pass => "it is moving to another node",
             _ if view.copies.has(record, CopyState::Open) => return None,
@@ -49,6 +49,12 @@ fn reason(view: &View, name: &str) -> Option<&'static str> {
                 origin: Origin::New,
                 ..
             } if is_new => return None,
+            Duty::Hold {
+                origin: Origin::Point { at },
+                ..
+            } if view.copies.point(record, at).is_some() => {
+                "a backup or a standby copy is replacing it"
+            }
             _ if visible.is_some() => {
                 "this node has other data under that name; choose with `shoal volume use`"
             }

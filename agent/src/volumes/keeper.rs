@@ -149,6 +149,7 @@ async fn apply(disk: &dyn VolumeDisk, (copy, action): Step<'_>) -> Result<(), St
         Action::Open(mark) => ("open", disk.open(copy, mark).await),
         Action::Close => ("close", disk.close(copy).await),
         Action::Retire => ("retire", disk.retire(copy).await),
+        Action::SetAside => ("set aside", disk.set_aside(copy).await),
         Action::DropTombstone => ("forget", disk.drop_tombstone(copy).await),
     };
     result.map_err(|failure| format!("cannot {verb} volume {}: {}", copy.name, failure.message))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::VolumeId;
+use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Duty, Mark, Origin, VolumeRecord};
 
 use super::disk::Pass;
@@ -13,6 +14,7 @@ pub(super) enum Action {
     Open(Mark),
     Close,
     Retire,
+    SetAside,
     DropTombstone,
 }
 
@@ -46,6 +48,11 @@ fn keeps_tombstone(tombstone: &CopyReport, orders: &Orders, copies: &Copies) -> 
 fn step<'a>(record: &VolumeRecord, copies: &'a Copies) -> Option<Step<'a>> {
     let open = Action::Open(record.mark);
     if let Duty::Hold { origin, .. } = record.duty {
+        if let Origin::Point { at } = origin
+            && let Some(step) = replace(record, at, copies)
+        {
+            return Some(step);
+        }
         return Some((copy_to_open(record, origin, copies)?, open));
     }
 
@@ -57,9 +64,23 @@ fn step<'a>(record: &VolumeRecord, copies: &'a Copies) -> Option<Step<'a>> {
         Duty::Send(transfer) if !transfer.is_last_pass => (!is_open).then_some(open)?,
         _ if is_open => Action::Close,
         Duty::Retire | Duty::Receive(_) if epoch < record.mark.epoch => Action::Retire,
+        Duty::SetAside if epoch < record.mark.epoch => Action::SetAside,
         _ => return None,
     };
     Some((copy, action))
+}
+
+/// Returns the next step by which a point takes the place of the visible copy. Without the point, that copy stays.
+fn replace<'a>(record: &VolumeRecord, at: Timestamp, copies: &'a Copies) -> Option<Step<'a>> {
+    let point = copies.point(record, at)?;
+    let Some(visible) = copies.visible(&record.name) else {
+        return Some((point, Action::Open(record.mark)));
+    };
+    let action = match visible.state {
+        CopyState::Open => Action::Close,
+        _ => Action::SetAside,
+    };
+    (epoch_of(visible, record.mark)? < record.mark.epoch).then_some((visible, action))
 }
 
 fn copy_to_open<'a>(
@@ -77,7 +98,8 @@ fn copy_to_open<'a>(
     }
 
     let Origin::Copy { epoch } = origin else {
-        return visible.filter(|copy| copy.mark.is_none());
+        let is_point = matches!(origin, Origin::Point { .. });
+        return visible.filter(|copy| copy.mark.is_none() && !is_point);
     };
     let is_origin = |copy: &&CopyReport| epoch_of(copy, record.mark) == Some(epoch);
     if visible.is_some() {
@@ -100,7 +122,9 @@ pub(super) fn needed(orders: &Orders) -> Needed {
     let kept = || orders.records.all().filter(|one| one.duty != Duty::Retire);
     let spared = kept().filter(|record| match record.duty {
         Duty::Hold { origin, is_needed } => {
-            is_needed || matches!(origin, Origin::Copy { epoch } if epoch != record.mark.epoch)
+            is_needed
+                || matches!(origin, Origin::Point { .. })
+                || matches!(origin, Origin::Copy { epoch } if epoch != record.mark.epoch)
         }
         Duty::Keep => false,
         _ => true,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{
     CopyReport, CopyState, Mark, TransferReport, VolumeRecord, VolumeReport,
 };
@@ -46,6 +47,16 @@ impl Copies {
     pub(super) fn has(&self, record: &VolumeRecord, state: CopyState) -> bool {
         let mut copies = self.named(&record.name).iter();
         copies.any(|copy| copy.mark == Some(record.mark) && copy.state == state)
+    }
+
+    /// Returns the copy for `Origin::Point` with this time.
+    pub(super) fn point(&self, record: &VolumeRecord, at: Timestamp) -> Option<&CopyReport> {
+        let own = self
+            .named(&record.name)
+            .iter()
+            .filter(|copy| epoch_of(copy, record.mark).is_some());
+        let points = own.filter_map(|copy| Some((copy.state.point_for(at)?, copy)));
+        points.min_by_key(|(at, _)| *at).map(|(_, copy)| copy)
     }
 
     /// Returns whether the node has had the record's copy, or a later one. A restored store may not know that.

@@ -78,6 +78,12 @@ impl VolumeDisk for Disk {
     async fn retire(&self, copy: &CopyReport) -> Result<(), Failure> {
         self.set(copy, copy.mark, Retired)
     }
+    async fn set_aside(&self, copy: &CopyReport) -> Result<(), Failure> {
+        for one in self.copies.lock().iter_mut().filter(|one| *one == copy) {
+            (one.name, one.mark, one.state) = (format!("{}-replaced", copy.name), None, Open);
+        }
+        Ok(())
+    }
     async fn drop_tombstone(&self, copy: &CopyReport) -> Result<(), Failure> {
         self.copies.lock().retain(|one| one != copy);
         Ok(())
@@ -408,4 +414,28 @@ async fn a_report_is_repeated_until_no_failed_call_can_overtake_it() {
         () = events => {}
     }
     assert_eq!(*sizes.lock(), [0, 0, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_is_set_aside_only_when_the_ordered_point_is_there() {
+    let time = shoal_proto::time::Timestamp;
+    let duty = hold_from(Origin::Point { at: time(5) });
+    for (state, replaces) in [
+        (CopyState::Restored { at: time(5) }, true),
+        (CopyState::Standby { at: time(6) }, true),
+        (CopyState::Restored { at: time(6) }, false),
+        (CopyState::Standby { at: time(4) }, false),
+        (Partial, false),
+    ] {
+        let before = vec![copy(1, Open), copy(1, state)];
+        let node = Node::with(before.clone());
+        let after = node.order(duty.clone()).await.copies;
+        assert_eq!(node.gate().is_ok(), replaces, "{state:?}");
+        if replaces {
+            assert_eq!(after[0], copy(2, Open));
+            assert!(after[1].name.ends_with("-replaced"));
+        } else {
+            assert_eq!(after, before);
+        }
+    }
 }

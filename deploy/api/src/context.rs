@@ -10,6 +10,7 @@ use shoal_node::control::NodeControl;
 use shoal_operations::admission::Admission;
 use shoal_operations::advisories::Advisories;
 use shoal_operations::audit::AuditLog;
+use shoal_operations::backups::Backups;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
 use shoal_operations::usage::services::Recorder;
@@ -63,6 +64,7 @@ pub struct Operations {
     pub admission: Arc<Admission>,
     pub advisories: Arc<Advisories>,
     pub audit_log: Arc<AuditLog>,
+    pub backups: Arc<Backups>,
     pub exposure: Arc<Monitor>,
     pub policy: Checker,
     pub usage: Arc<Recorder>,

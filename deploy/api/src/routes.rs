@@ -8,8 +8,8 @@ use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    cluster, jobs, join_tokens, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
-    users, volumes as cluster_volumes, why,
+    backups, cluster, jobs, join_tokens, logs, nodes, payloads, rollouts, services, stacks,
+    summary, tasks, users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -50,6 +50,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(task_routes());
     routes.extend(stack_routes());
     routes.extend(cluster_volume_routes());
+    routes.extend(backup_routes());
     routes.extend(advisory_routes());
     routes.extend(build_routes());
     routes.extend(refused::routes());
@@ -77,6 +78,25 @@ fn cluster_volume_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/volumes/{name}/use", ChangeVolume => cluster_volumes::choose),
         route!(POST "/shoal/v1/volumes/{name}/forget", ChangeVolume => cluster_volumes::forget),
         route!(GET "/shoal/v1/nodes/{id}/volumes", Read => cluster_volumes::of_node),
+    ]
+}
+
+fn backup_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/backup-targets", Read => backups::list_targets),
+        route!(POST "/shoal/v1/backup-targets", Admin => backups::add_target),
+        route!(DELETE "/shoal/v1/backup-targets/{name}", Admin => backups::remove_target),
+        route!(POST "/shoal/v1/backup-targets/{name}/run", Admin => backups::run_target),
+        route!(POST "/shoal/v1/backup-targets/{name}/check", Admin => backups::check),
+        route!(POST "/shoal/v1/backup-targets/{name}/prune", Admin => backups::prune),
+        route!(GET "/shoal/v1/backups", ListBackups => backups::list),
+        route!(POST "/shoal/v1/services/{id}/backup", ChangeService => backups::run_service),
+        route!(POST "/shoal/v1/volumes/{name}/restore", ChangeVolume => cluster_volumes::restore),
+        route!(GET "/shoal/v1/volumes/{name}/standby", Read => cluster_volumes::standby),
+        route!(POST "/shoal/v1/volumes/{name}/promote", ChangeVolume => cluster_volumes::promote),
+        route!(POST "/shoal/v1/site/restore", Admin => backups::restore_site),
+        route!(POST "/shoal/v1/site/restore-volumes", Admin => backups::restore_awaited),
+        route!(POST "/shoal/v1/site/confirm", Admin => backups::confirm),
     ]
 }
 

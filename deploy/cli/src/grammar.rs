@@ -21,8 +21,8 @@ use super::refused::{self, RefusedArgs};
 use super::stack::StackArgs;
 use super::user::UserArgs;
 use super::{
-    completion, image, login, logout, manifest, manual, network, node, service, swarm, system,
-    volume,
+    backup, completion, image, login, logout, manifest, manual, network, node, service, swarm,
+    system, volume,
 };
 
 /// A container platform: run containers on one machine and services on a cluster
@@ -123,6 +123,7 @@ enum TopCommand {
     User(UserArgs),
     Version(system::VersionArgs),
     Volume(volume::VolumeArgs),
+    Backup(backup::BackupArgs),
     /// Block until one or more containers stop, then print their exit codes
     #[command(after_help = "Example:\n  shoal wait web")]
     Wait(lifecycle::NamesArgs),
@@ -190,6 +191,7 @@ impl Cli {
             TopCommand::Tag(args) => args.run(context).await,
             TopCommand::User(args) => args.run(context).await,
             TopCommand::Version(args) => args.run(context).await,
+            TopCommand::Backup(args) => args.run(context).await,
             TopCommand::Volume(args) => args.run(context).await,
             TopCommand::Build(args) => args.run(context).await,
             TopCommand::Builder(args) => args.run(context).await,
@@ -279,7 +281,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
         &[
             "build", "builder", "image", "images", "pull", "push", "login", "logout", "load",
             "import", "save", "tag", "rmi", "search", "manifest", "registry", "advisory",
-            "network", "volume",
+            "network", "volume", "backup",
         ],
     ),
     (

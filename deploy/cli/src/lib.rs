@@ -23,6 +23,7 @@ mod advisory;
 mod archive_file;
 pub(crate) mod attach;
 mod audit;
+mod backup;
 mod builder;
 pub(crate) mod checkpoint;
 pub mod client;

@@ -35,6 +35,7 @@ enum VolumeCommand {
     #[command(alias = "list")]
     Ls(list::ListArgs),
     Move(relocate::MoveArgs),
+    Promote(settle::PromoteArgs),
     Prune(prune::PruneVolumesArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
@@ -127,6 +128,7 @@ impl VolumeArgs {
             VolumeCommand::Forget(args) => args.run(context).await,
             VolumeCommand::Move(args) => args.run(context).await,
             VolumeCommand::Prune(args) => args.run(context).await,
+            VolumeCommand::Promote(args) => args.run(context).await,
             VolumeCommand::Use(args) => args.run(context).await,
             VolumeCommand::Rm(args) => {
                 let force = args.force;

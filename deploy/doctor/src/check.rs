@@ -134,6 +134,14 @@ checks! {
         "a task waits for its volume";
     VOLUME_MOVE = "volume-move", Warning,
         "a volume could not move: remove the cause, and move it again";
+    BACKUP_FAILED = "backup-failed", Error,
+        "a backup has failed or is late";
+    BACKUP_NODE = "backup-node", Warning,
+        "the loss of one node would lose both a volume and its backups";
+    STANDBY_COPY = "standby-copy", Warning,
+        "a standby copy has failed, is late, or has no node";
+    RESTORE_UNCONFIRMED = "restore-unconfirmed", Warning,
+        "the cluster was restored from a target, and waits to be told that this is no rehearsal";
 
     // Services
     SERVICE_LOGS = "service-logs", Warning,

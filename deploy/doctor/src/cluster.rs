@@ -45,6 +45,8 @@ pub struct Cluster {
     pub services: Vec<Service>,
     /// The affinity of single replicas that name none; `None` while the cluster's level knows no volumes.
     pub default_affinity: Option<VolumeAffinity>,
+    /// Whether the cluster's state goes to a backup target, whose own troubles are among those of the volumes.
+    pub has_state_target: bool,
     pub volume_troubles: Vec<VolumeTrouble>,
 }
 

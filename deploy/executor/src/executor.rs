@@ -7,6 +7,7 @@ use futures::StreamExt;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{Dependencies, Executor, LogItem, LogItems, LogLine, LogOptions};
 use shoal_agent::volumes::VolumeDisk;
+use shoal_backup::Worker;
 use shoal_engine::container::{self, OutputKind, TaskContainer};
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
@@ -25,13 +26,24 @@ pub struct Servers {
     /// Passes the streams of managers to the API.
     api: mpsc::Sender<ByteStream>,
     metrics_addr: Option<SocketAddr>,
+    pub(crate) backups: Arc<Worker>,
 }
 
 impl Servers {
     /// Also returns the streams for the API.
-    pub fn new(metrics_addr: Option<SocketAddr>) -> (Self, mpsc::Receiver<ByteStream>) {
+    pub fn new(
+        metrics_addr: Option<SocketAddr>,
+        backups: Arc<Worker>,
+    ) -> (Self, mpsc::Receiver<ByteStream>) {
         let (api, streams) = mpsc::channel(1);
-        (Self { api, metrics_addr }, streams)
+        (
+            Self {
+                api,
+                metrics_addr,
+                backups,
+            },
+            streams,
+        )
     }
 }
 

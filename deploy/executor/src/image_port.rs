@@ -73,7 +73,7 @@ async fn serve(
         Ok(Ok([FIRST_BYTE, ..])) => {
             stream.get_ref().connection().allow_stalls();
             let ask = |request| Order::of_agent(agent, node, request);
-            if let Err(failure) = transfers.send(stream, ask).await {
+            if let Err(failure) = transfers.send(stream, node, ask).await {
                 tracing::info!(%node, %failure, "cannot send a volume");
             }
         }

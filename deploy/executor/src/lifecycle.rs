@@ -46,15 +46,18 @@ pub fn start_agent(
     };
     let transfers = Transfers::new(
         engine.volumes().store(),
+        Some(Arc::clone(&servers.backups)),
         engine.options().remap.clone(),
         start.tracker.clone(),
     );
-    let volumes = EngineVolumes::new(
-        Arc::clone(&transfers),
-        Arc::clone(&start.identity),
-        Arc::clone(&pulls),
-    );
-    let executor = Arc::new(EngineExecutor::new(shared, servers, volumes));
+    let volumes = || {
+        let identity = Arc::clone(&start.identity);
+        EngineVolumes::new(Arc::clone(&transfers), identity, Arc::clone(&pulls))
+    };
+    let backups = Arc::clone(&servers.backups);
+    let membership = backups.while_member(Arc::new(volumes()), start.stop.clone());
+    start.tracker.spawn(membership);
+    let executor = Arc::new(EngineExecutor::new(shared, servers, volumes()));
     let (agent, handle) = Agent::new(start.options, executor);
     pulls.set_agent(handle.clone());
 

@@ -148,6 +148,12 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Records that this node has just completed a backup. A failure is only logged, because the backup is good.
     fn note_backup(&self) -> BoxFuture<'_, ()>;
 
+    /// Fails if one of these former managers accepts connections.
+    fn refuse_living(
+        &self,
+        managers: Vec<std::net::SocketAddr>,
+    ) -> BoxFuture<'_, Result<(), Failure>>;
+
     /// Joins a cluster. Returns when the node is active.
     fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<(), Failure>>;
 

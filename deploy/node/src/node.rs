@@ -573,6 +573,15 @@ impl NodeControl for Node {
         .boxed()
     }
 
+    fn refuse_living(
+        &self,
+        managers: Vec<std::net::SocketAddr>,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(
+            async move { recover::refuse_living(&self.shared.options.transport, &managers).await },
+        )
+    }
+
     fn note_backup(&self) -> BoxFuture<'_, ()> {
         self.do_note_backup().boxed()
     }

@@ -82,6 +82,22 @@ impl Admission {
         })
     }
 
+    /// Pins the image of a backup target, and applies the image policy to it. Returns warnings.
+    pub(crate) async fn admit_tool(
+        &self,
+        manager: &ManagerHandle,
+        spec: &mut ServiceSpec,
+    ) -> Result<Vec<String>, Failure> {
+        if !spec.task.container.image.contains('@') {
+            digest::require(&self.engine, &*self.node, spec).await?;
+        }
+        let Some(mut check) = Check::begin(&self.policy, manager) else {
+            return Ok(Vec::new());
+        };
+        check.new_spec(spec).await?;
+        Ok(check.warnings)
+    }
+
     async fn settle(
         &self,
         manager: &ManagerHandle,
@@ -131,6 +147,25 @@ impl Admission {
         }
         Ok(check.warnings)
     }
+}
+
+/// Sends a request of the manager's own work, which brings no spec of a service.
+pub(crate) async fn send_own(
+    manager: &ManagerHandle,
+    mut request: ControlRequest,
+) -> Result<(), Failure> {
+    assert!(
+        new_specs(&mut request).is_empty(),
+        "a spec needs its admission"
+    );
+    let admitted = Admitted {
+        manager,
+        caller: &Caller::Manager,
+        request,
+        warnings: Vec::new(),
+        policy_warnings: Vec::new(),
+    };
+    admitted.send().await.map(drop)
 }
 
 fn new_specs(request: &mut ControlRequest) -> Vec<&mut ServiceSpec> {

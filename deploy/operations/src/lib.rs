@@ -5,6 +5,7 @@
 pub mod admission;
 pub mod advisories;
 pub mod audit;
+pub mod backups;
 pub mod events;
 pub mod exposure;
 pub mod policy;

@@ -12,5 +12,5 @@ mod ports;
 mod testing;
 
 pub use caller::Caller;
-pub(crate) use change::check_change;
 pub use change::inherits_login;
+pub(crate) use change::{check_backup, check_change, check_volume};

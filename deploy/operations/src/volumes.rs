@@ -3,10 +3,11 @@
 pub mod drain;
 mod measure;
 
-use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeState};
+use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeStandby, VolumeState};
+use shoal_manager_core::backups::backed_up_at;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
-use shoal_proto::object::{MovePhase, Service, Usage, Volume};
+use shoal_proto::object::{MovePhase, Service, StandbyCopy, Usage, Volume};
 use shoal_proto::task_state::TaskState;
 
 pub use measure::{Measurements, Sizes};
@@ -43,6 +44,25 @@ fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
             .filter(|(_, user)| matches!(user.usage, Usage::Arriving | Usage::Using))
             .filter_map(|(service, user)| awaited(store, volume, service, user.slot))
             .collect(),
+        standbys: volume
+            .standbys
+            .iter()
+            .map(|one| shown_standby(store, one))
+            .collect(),
+        backed_up_at: backed_up_at(store, volume)
+            .map(|at| at.to_string())
+            .unwrap_or_default(),
+    }
+}
+
+fn shown_standby(store: &Store, standby: &StandbyCopy) -> VolumeStandby {
+    VolumeStandby {
+        node: store.node_name(standby.node),
+        copied_at: standby
+            .points
+            .last()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! Each series has one source, so that sums need no care. A node reports its own usage and that of its tasks. The
 //! leader reports the state of the cluster.
 
+mod backups;
 mod cluster;
 mod discovery;
 mod dockerd;

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use shoal_api::{NodeControl, Operations};
+use shoal_backup::Worker;
 use shoal_engine::Engine;
 use shoal_node::Node;
 use shoal_operations::admission::Admission;
 use shoal_operations::advisories::{Advisories, AdvisoryStore};
 use shoal_operations::audit::AuditLog;
+use shoal_operations::backups::Backups;
 use shoal_operations::events;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
@@ -20,6 +22,7 @@ pub(super) fn start(
     engine: &Engine,
     node: &Node,
     store: Arc<AdvisoryStore>,
+    worker: Arc<Worker>,
     shutdown: &CancellationToken,
 ) -> Operations {
     let node: Arc<dyn NodeControl> = Arc::new(node.clone());
@@ -29,13 +32,18 @@ pub(super) fn start(
         node: Arc::clone(&node),
         advisories: Arc::clone(&advisories),
     };
+    let admission = Arc::new(Admission {
+        engine: engine.clone(),
+        node: Arc::clone(&node),
+        policy: policy.clone(),
+        answers: Answers::default(),
+    });
     let parts = Operations {
-        admission: Arc::new(Admission {
-            engine: engine.clone(),
-            node: Arc::clone(&node),
-            policy: policy.clone(),
-            answers: Answers::default(),
+        backups: Arc::new(Backups {
+            worker: Arc::clone(&worker),
+            admission: Arc::clone(&admission),
         }),
+        admission,
         audit_log: Arc::new(AuditLog::new(&engine.options().data_root.join("audit"))),
         exposure: Arc::new(Monitor::new(engine.clone(), Arc::clone(&advisories))),
         advisories,
@@ -45,6 +53,8 @@ pub(super) fn start(
     };
 
     for work in [
+        worker.run().boxed(),
+        Arc::clone(&parts.backups).keep_schedules().boxed(),
         Arc::clone(&parts.advisories).run().boxed(),
         Arc::clone(&parts.exposure).run(Arc::clone(&node)).boxed(),
         Arc::clone(&parts.usage).run(engine.clone()).boxed(),

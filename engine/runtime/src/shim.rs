@@ -27,6 +27,7 @@
 pub mod client;
 pub mod config;
 mod entry;
+pub mod freezer;
 pub(crate) mod init;
 pub mod protocol;
 mod server;

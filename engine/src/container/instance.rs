@@ -64,6 +64,8 @@ pub(crate) struct Container {
     pub(super) restarts: Restarts,
     restart_timer: Mutex<Option<CancellationToken>>,
     starting: Mutex<Option<StartTokens>>,
+    /// Rises at the beginning and at the end of each freeze for a copy of its volumes.
+    pub(crate) freezes: AtomicU64,
     /// Number of [`NoStart`] values that forbid a start.
     refused: AtomicU32,
     /// Lock that keeps the root file system from being mounted twice. Operations such as
@@ -155,6 +157,7 @@ impl Container {
             restarts: Restarts::default(),
             restart_timer: Mutex::new(None),
             starting: Mutex::new(None),
+            freezes: AtomicU64::new(0),
             refused: AtomicU32::new(0),
             file_access: Arc::default(),
             file_users: Arc::default(),

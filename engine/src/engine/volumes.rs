@@ -72,6 +72,11 @@ impl Volumes {
         self.blocking(|inner| Ok(inner.volumes.copy_usage())).await
     }
 
+    pub async fn copies_in_work(&self) -> Result<Vec<CopyUsage>, Failure> {
+        self.blocking(|inner| Ok(inner.volumes.copies_in_work()))
+            .await
+    }
+
     /// Returns the store, for the operations of a cluster. They block, and publish no events.
     pub fn store(&self) -> VolumeStore {
         self.inner.volumes.clone()

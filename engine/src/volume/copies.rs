@@ -3,6 +3,7 @@
 //! ```text
 //! Partial <-> Verified --> Closed <-> Open --> Removed
 //!                          Closed <-> Retired
+//!    Standby, Restored --> Closed --> set aside
 //! ```
 //!
 //! ## Design notes
@@ -23,6 +24,7 @@ use shoal_proto::volume::{CopyReport, CopyState, Mark, Storage};
 use tokio::sync::watch;
 
 use super::hidden::{Hidden, HiddenCopies, Kind};
+use super::spare::Role;
 use super::{
     AccessGuard, COPIER, Inner, Known, LOCAL, Needs, Record, StoredNeeds, VolumeStore, durable,
     failed, no_such_volume,
@@ -210,6 +212,7 @@ impl Copies<'_> {
 
     fn open(&mut self, name: &str, mut known: Known, mark: Mark) -> io::Result<()> {
         self.discard((mark.id, Kind::Tombstone))?;
+        self.discard((mark.id, Kind::Spare(Role::Standby)))?;
         if known.record.mark.is_none() {
             // The creation of a volume does not wait for the disk.
             durable::sync(&self.inner.root)?;
@@ -219,6 +222,7 @@ impl Copies<'_> {
             mark: Some(mark),
             name: name.to_owned(),
             expires_at: None,
+            point: None,
             ..known.record.clone()
         };
         if record != known.record {
@@ -242,7 +246,10 @@ impl VolumeStore {
     pub fn copies(&self) -> Vec<CopyReport> {
         let copies = self.inner.copies();
         let named = copies.named().map(|(name, known)| known.report(name));
-        let counts = |copy: &&Hidden| copy.record.mark.is_some() && !copies.is_superseded(copy);
+        let counts = |copy: &&Hidden| {
+            let is_in_work = matches!(copy.key.1, Kind::Spare(_)) && copy.record.point.is_none();
+            copy.record.mark.is_some() && !is_in_work && !copies.is_superseded(copy)
+        };
         let hidden = copies.hidden.values().filter(counts);
         named.chain(hidden.map(Hidden::report)).collect()
     }
@@ -256,8 +263,14 @@ impl VolumeStore {
     pub fn open_copy(&self, copy: &CopyReport, mark: Mark) -> Result<(), Failure> {
         let name = &copy.name;
         let mut copies = self.inner.copies();
+        let mut found = copy.mark;
         match copy.state {
             CopyState::Open | CopyState::Closed => {}
+            CopyState::Standby { .. } | CopyState::Restored { .. } => {
+                let (point, kind) = copies.claim_point(copy, mark)?;
+                copies.reveal(&point, kind)?;
+                found = Some(mark);
+            }
             CopyState::Verified { .. } => copies.reveal(copy, Kind::Incoming)?,
             CopyState::Retired => copies.reveal(copy, Kind::Retired)?,
             CopyState::Partial | CopyState::Removed => {
@@ -267,7 +280,7 @@ impl VolumeStore {
             }
         }
 
-        let known = copies.marked(name, copy.mark)?;
+        let known = copies.marked(name, found)?;
         // A new record would hide the loss.
         self.inner.check_options(name, &known)?;
         let opened = copies.open(name, known, mark);

@@ -16,6 +16,7 @@ use shoal_proto::id::VolumeId;
 use shoal_proto::volume::{CopyReport, CopyState, Storage};
 
 use super::copies::Copies;
+use super::spare::Role;
 use super::transfer::ReadProgress;
 use super::{DATA, Record, VolumeStore, durable, name};
 
@@ -28,6 +29,7 @@ pub(super) enum Kind {
     Incoming,
     Retired,
     Tombstone,
+    Spare(Role),
 }
 
 pub(super) type Key = (VolumeId, Kind);
@@ -59,6 +61,9 @@ impl Hidden {
             ((id, Kind::Incoming), Some(attempt)) => format!(".verified-{id}-{attempt}"),
             ((id, Kind::Retired), _) => format!(".retired-{id}"),
             ((id, Kind::Tombstone), _) => format!(".removed-{id}"),
+            ((id, Kind::Spare(Role::Shadow)), _) => format!(".shadow-{id}"),
+            ((id, Kind::Spare(Role::Standby)), _) => format!(".standby-{id}"),
+            ((id, Kind::Spare(Role::Restored)), _) => format!(".restored-{id}"),
         }
     }
 
@@ -68,6 +73,9 @@ impl Hidden {
             [".verified", id, attempt] => (id, Kind::Incoming, Some(attempt.parse().ok()?)),
             [".retired", id] => (id, Kind::Retired, None),
             [".removed", id] => (id, Kind::Tombstone, None),
+            [".shadow", id] => (id, Kind::Spare(Role::Shadow), None),
+            [".standby", id] => (id, Kind::Spare(Role::Standby), None),
+            [".restored", id] => (id, Kind::Spare(Role::Restored), None),
             _ => return None,
         };
         let copy = Self::new((id.parse().ok()?, kind), Record::default());
@@ -83,6 +91,11 @@ impl Hidden {
             (Kind::Incoming, Some(attempt)) => CopyState::Verified { attempt },
             (Kind::Retired, _) => CopyState::Retired,
             (Kind::Tombstone, _) => CopyState::Removed,
+            (Kind::Spare(role), _) => match (role, self.record.point) {
+                (Role::Restored, Some(at)) => CopyState::Restored { at },
+                (_, Some(at)) => CopyState::Standby { at },
+                (_, None) => CopyState::Partial,
+            },
         }
     }
 
@@ -142,7 +155,16 @@ impl Copies<'_> {
     }
 
     pub(super) fn needs_hidden(&self, copy: &Hidden) -> bool {
-        copy.pass.strong_count() > 0 || (self.needs.has_id(copy.key.0) && !self.is_superseded(copy))
+        let (id, kind) = copy.key;
+        let counts = match kind {
+            // The next backup makes a shadow anew, but that of a standby may have its only whole data.
+            Kind::Spare(Role::Shadow) => {
+                self.hidden.contains_key(&(id, Kind::Spare(Role::Standby)))
+            }
+            Kind::Spare(Role::Restored) => false,
+            _ => !self.is_superseded(copy),
+        };
+        copy.pass.strong_count() > 0 || counts && self.needs.has_id(id)
     }
 
     /// Gives up a hidden copy, if it exists. Its files are deleted after the locks are released.

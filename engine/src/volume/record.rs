@@ -33,6 +33,9 @@ pub(super) struct Record {
     /// `None` until the copy is hidden and found to be needless.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expires_at: Option<Timestamp>,
+    /// The time whose data a spare copy has; `None` unless the copy is whole and flushed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) point: Option<Timestamp>,
 }
 
 impl Record {

@@ -11,7 +11,7 @@ use shoal_proto::error::Failure;
 use super::copies::Copies;
 use super::hidden::{Hidden, Kind};
 use super::usage::bytes_below;
-use super::{DATA, Inner, Record, VolumeStore, durable, failed, name, no_such_volume};
+use super::{DATA, Inner, REPLACED, Record, VolumeStore, durable, failed, name, no_such_volume};
 
 const PRUNE_FILTERS: [&str; 4] = ["label", "label!", "all", "copies"];
 
@@ -121,7 +121,9 @@ impl VolumeStore {
                 && !(known.is_damaged && filters.contains("label!"))
                 && filters.prunes_labels(&labels);
             if chosen && self.inner.users(&name).is_empty() {
-                let is_needed = |copies: &Copies<'_>| copies.needs_volume(&name);
+                let is_needed = |copies: &Copies<'_>| {
+                    copies.needs_volume(&name) || labels.contains_key(REPLACED)
+                };
                 let remove = |copies: &mut Copies<'_>| copies.remove(&name, true);
                 self.prune_one(&name, &name, is_needed, remove, &mut report);
             }

@@ -21,8 +21,8 @@ use super::{AccessGuard, COPIER, Known, Record, VolumeStore, failed, name};
 /// The part of a volume's record that moves with the data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    created: Timestamp,
-    labels: Option<BTreeMap<String, String>>,
+    pub(super) created: Timestamp,
+    pub(super) labels: Option<BTreeMap<String, String>>,
 }
 
 /// Progress of one pass.
@@ -114,6 +114,9 @@ impl Copies<'_> {
     fn prepare(&mut self, copy: &Hidden) -> io::Result<()> {
         let inner = self.inner;
         let folder = copy.folder();
+        if self.adopt_shadow(copy)? {
+            return Ok(());
+        }
         // Somebody may have deleted the folder to free space.
         let exists = |earlier: &&mut Hidden| inner.options.root.join(earlier.folder()).exists();
         let Some(earlier) = self.hidden.get_mut(&copy.key).filter(exists) else {
@@ -132,7 +135,32 @@ impl Copies<'_> {
     }
 }
 
+impl Copies<'_> {
+    fn outgoing(&self, name: &str, known: Known) -> Outgoing {
+        Outgoing {
+            data: self.inner.data_path(name),
+            description: Description {
+                created: known.record.created,
+                labels: known.record.labels,
+            },
+            _sending: known.sending.begin(),
+        }
+    }
+}
+
 impl VolumeStore {
+    /// Checks that a volume can be the source of a point.
+    pub fn begin_read(&self, name: &str, mark: Mark) -> Result<Outgoing, Failure> {
+        let copies = self.inner.copies();
+        let known = copies.marked(name, Some(mark))?;
+        if !known.is_folder() {
+            return Err(Failure::conflict(format!(
+                "volume {name} has options that mount a device or another folder: save it with shoal.backup-command"
+            )));
+        }
+        Ok(copies.outgoing(name, known))
+    }
+
     /// Checks that a volume can move away.
     ///
     /// # Errors
@@ -155,15 +183,7 @@ impl VolumeStore {
         if is_last_pass {
             known.check_at_rest(name)?;
         }
-
-        Ok(Outgoing {
-            data: self.inner.data_path(name),
-            description: Description {
-                created: known.record.created,
-                labels: known.record.labels,
-            },
-            _sending: known.sending.begin(),
-        })
+        Ok(copies.outgoing(name, known))
     }
 
     /// Returns the partial copy of a volume. A verified copy durably becomes a partial one first.

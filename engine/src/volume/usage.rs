@@ -13,6 +13,8 @@ use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyState, Mark};
 use tokio::time::Instant;
 
+use super::Role;
+use super::hidden::Kind;
 use super::hidden::LIFETIME;
 use super::{Inner, Known, Progress, VolumeStore};
 
@@ -28,6 +30,9 @@ pub struct CopyUsage {
     pub name: String,
     pub mark: Option<Mark>,
     pub state: CopyState,
+    /// Whether the copy only serves backups and standby copies.
+    #[serde(default)]
+    pub is_shadow: bool,
     /// `None` for a mounted file system, and until the first measurement has ended.
     pub bytes: Option<u64>,
     /// `None` unless the copy is hidden and needless.
@@ -129,6 +134,12 @@ impl VolumeStore {
     }
 
     /// Returns the copies with local data by their folders, and the volumes that mount a file system.
+    /// Returns the copies that a pass writes to, without their sizes.
+    pub fn copies_in_work(&self) -> Vec<CopyUsage> {
+        let copies = self.unmeasured().0.into_values();
+        copies.filter(|copy| copy.progress.is_some()).collect()
+    }
+
     fn unmeasured(&self) -> (BTreeMap<String, CopyUsage>, Vec<CopyUsage>) {
         let copies = self.inner.copies();
         let mut folders = BTreeMap::new();
@@ -138,6 +149,7 @@ impl VolumeStore {
                 name: name.clone(),
                 mark: known.record.mark,
                 state: known.state(),
+                is_shadow: false,
                 bytes: None,
                 expires_at: None,
                 progress: None,
@@ -155,6 +167,7 @@ impl VolumeStore {
                 name: copy.record.name.clone(),
                 mark: copy.record.mark,
                 state: copy.state(),
+                is_shadow: copy.key.1 == Kind::Spare(Role::Shadow),
                 bytes: None,
                 expires_at: (!copies.needs_hidden(copy)).then_some(expires_at),
                 progress: copy.pass.upgrade().map(|progress| progress()),

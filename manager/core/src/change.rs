@@ -16,10 +16,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::backup::Protection;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
-    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId,
-    StackId, TaskId, VolumeId,
+    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProtectionId, SecretId,
+    ServiceId, StackId, TaskId, VolumeId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
@@ -48,6 +49,7 @@ pub enum Object {
     KeptImage(Arc<KeptImage>),
     Stack(Arc<Stack>),
     Volume(Arc<Volume>),
+    Protection(Arc<Protection>),
 }
 
 impl Object {
@@ -65,6 +67,7 @@ impl Object {
             Self::KeptImage(kept) => ObjectKey::KeptImage(ImageNameId::of(&kept.image.name)),
             Self::Stack(stack) => ObjectKey::Stack(stack.id()),
             Self::Volume(volume) => ObjectKey::Volume(volume.id),
+            Self::Protection(record) => ObjectKey::Protection(record.id()),
         }
     }
 
@@ -82,6 +85,7 @@ impl Object {
             Self::KeptImage(kept) => &kept.meta,
             Self::Stack(stack) => &stack.meta,
             Self::Volume(volume) => &volume.meta,
+            Self::Protection(record) => &record.meta,
         }
     }
 }
@@ -102,7 +106,7 @@ macro_rules! into_object {
 }
 into_object!(
     Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage, Stack,
-    Volume
+    Volume, Protection
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -119,6 +123,7 @@ pub enum ObjectKey {
     KeptImage(ImageNameId),
     Stack(StackId),
     Volume(VolumeId),
+    Protection(ProtectionId),
 }
 
 impl ObjectKey {
@@ -137,6 +142,7 @@ impl ObjectKey {
             Self::KeptImage(_) => "image",
             Self::Stack(_) => "stack",
             Self::Volume(_) => "volume",
+            Self::Protection(_) => "record of backups",
         }
     }
 }
@@ -156,6 +162,7 @@ impl std::fmt::Display for ObjectKey {
             Self::KeptImage(id) => write!(f, "image {id}"),
             Self::Stack(id) => write!(f, "stack {id}"),
             Self::Volume(id) => write!(f, "volume {id}"),
+            Self::Protection(id) => write!(f, "record of backups {id}"),
         }
     }
 }

@@ -11,6 +11,7 @@
 //! released them.
 
 mod attachment;
+mod backups;
 mod cluster;
 mod image;
 mod node;
@@ -203,6 +204,7 @@ pub fn plan_request(
         ControlRequest::CancelVolumeMove(id) => mover::cancel(store, *id).map(done),
         ControlRequest::UseVolume { name, node } => decide::choose(store, name, *node).map(done),
         ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
+        ControlRequest::Backups(request) => backups::plan(store, request, context.now).map(done),
         ControlRequest::ReportVolumes { node, report } => {
             Ok(done(volumes::report::changes(store, *node, report)))
         }

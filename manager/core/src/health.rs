@@ -5,10 +5,12 @@
 //! [diagnosis](crate::diagnosis) reads all tasks and nodes, and also finds troubles that leave the counters complete:
 //! a single crash, a taken port, a suspect node, or a node that a global service has given up.
 
+mod backups;
 mod data;
 mod node;
 mod service;
 
+pub use self::backups::{BackupFault, BackupTrouble};
 pub use self::data::{DataFault, DataTrouble};
 pub use self::node::{ManagerFault, NodeHealth};
 pub(crate) use self::service::of_update;
@@ -26,6 +28,7 @@ pub enum Condition {
     // Services and nodes
     Down,
     DataLeft,
+    Unprotected,
     // Services
     Healthy,
     Stopped,
@@ -51,6 +54,7 @@ pub enum Condition {
     Impaired,
     Unreachable,
     Diverged,
+    Unconfirmed,
     Paused,
     Draining,
     Drained,
@@ -72,6 +76,8 @@ impl Condition {
         match self {
             Self::Down => ("down", Urgency::Bad),
             Self::DataLeft => ("data left", Urgency::Warn),
+            Self::Unprotected => ("unprotected", Urgency::Warn),
+            Self::Unconfirmed => ("unconfirmed", Urgency::Warn),
             Self::MoveFailed => ("move failed", Urgency::Warn),
             Self::Healthy => ("healthy", Urgency::Good),
             Self::Stopped => ("stopped", Urgency::Idle),
@@ -111,10 +117,10 @@ impl Condition {
 
 impl Health {
     /// Shows a trouble with data, unless a person is needed for another reason.
-    fn or_trouble(self, trouble: Option<DataTrouble<'_>>) -> Self {
+    fn or_trouble(self, trouble: Option<Self>) -> Self {
         match (self.condition.name_and_urgency().1, trouble) {
             (Urgency::Bad | Urgency::Warn, _) | (_, None) => self,
-            (_, Some(trouble)) => trouble.health(),
+            (_, Some(trouble)) => trouble,
         }
     }
 }

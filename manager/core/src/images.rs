@@ -49,6 +49,11 @@ pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {
         }
     }
 
+    for (_, target) in store.backup_targets() {
+        let image = target.restic.task.container.image.as_str();
+        images.entry(image).or_default().push(&target.restic);
+    }
+
     // A stack also needs the images of services that wait for their turn, or that only its rollback has.
     for stack in store.stacks() {
         let revisions = std::iter::once(&stack.revision).chain(stack.last_good());
@@ -80,14 +85,17 @@ fn holders(store: &Store, kept: &KeptImage) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns whether a node may load an image from other nodes that it keeps, or needs after a move of volumes.
+/// Returns whether a node may load an image from other nodes that it keeps, or needs for moves or backups of volumes.
 pub fn may_load(store: &Store, node: NodeId, exact_name: &str) -> bool {
     let mut moves = store
         .volumes_moving()
         .filter_map(|volume| volume.moving.as_ref());
-    if moves.any(|moving| {
-        moving.to == node && moving.images.iter().any(|image| image.name == exact_name)
-    }) {
+    let mut targets = store.backup_targets();
+    if targets.any(|(_, target)| target.restic.task.container.image == exact_name)
+        || moves.any(|moving| {
+            moving.to == node && moving.images.iter().any(|image| image.name == exact_name)
+        })
+    {
         return store.node(node).is_some();
     }
 

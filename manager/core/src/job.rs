@@ -11,7 +11,6 @@
 //! node returns first, the task's result counts, and the replacement never starts.
 
 mod attempts;
-mod calendar;
 mod history;
 mod progress;
 mod run;
@@ -61,6 +60,11 @@ pub(crate) fn is_at_rest(store: &Store, key: SlotKey) -> bool {
 
 /// Checks the run and the schedule of a job.
 pub(crate) fn reconcile(draft: &mut Draft<'_>, stored: &Service) {
+    // A job may send mail or change outside data, which the real cluster still does.
+    if draft.store.is_unconfirmed() {
+        return;
+    }
+
     let mut service = stored.clone();
     let mut progress = review(draft, &mut service);
 

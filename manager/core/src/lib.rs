@@ -19,6 +19,8 @@
 
 mod allocator;
 pub mod autolock;
+pub mod backups;
+mod calendar;
 pub mod change;
 pub mod constraint;
 pub mod control;

@@ -9,12 +9,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery};
-use shoal_proto::spec::{NodeRole, NodeSpec};
+use shoal_proto::object::{
+    Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Usage, Volume,
+    VolumeUser,
+};
+use shoal_proto::spec::{NodeRole, NodeSpec, ServiceMode, VolumeAffinity};
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Storage;
 
 use crate::change::{Change, Expect, NodePatch, Object};
 use crate::store::Store;
@@ -37,6 +42,8 @@ pub struct Survivor {
     pub replaces: Option<NodeId>,
     /// The managers of the running cluster that a backup replaces. The backup may not know all of them.
     pub displaced: BTreeMap<NodeId, SocketAddr>,
+    /// Whether the whole site may be lost, or may still run elsewhere.
+    pub is_new_site: bool,
 }
 
 /// Returns the version with which a store continues after a recovery.
@@ -82,6 +89,7 @@ pub fn plan(
     let recovery = Recovery {
         version,
         former_managers: former_managers(store, cluster, survivor),
+        is_unconfirmed: survivor.is_new_site || cluster.is_unconfirmed(),
     };
     let mut changes = vec![Change::put(Cluster {
         recovery: Some(recovery),
@@ -91,6 +99,13 @@ pub fn plan(
         changes.push(Change::create(new_node(store, survivor)));
     }
 
+    if survivor.is_new_site {
+        changes.extend(
+            store
+                .volumes()
+                .filter_map(|volume| as_awaited(store, volume)),
+        );
+    }
     changes.extend(store.nodes().map(|node| {
         let patch = if node.id == survivor.node {
             as_manager(node, survivor)
@@ -104,6 +119,29 @@ pub fn plan(
         }
     }));
     Some(changes)
+}
+
+/// Returns the change that holds the services of a volume back. A service that does not follow its volumes waits only
+/// for one with a backup.
+fn as_awaited(store: &Store, volume: &Volume) -> Option<Change> {
+    let waits = |(service, user): (&Arc<Service>, &VolumeUser)| {
+        let spec = &service.spec;
+        let is_tied = store.volume_affinity(spec) != VolumeAffinity::None;
+        let is_saved = spec.backup.target.is_some();
+        match user.usage {
+            Usage::Using => is_tied || is_saved,
+            Usage::Vacated(_) => is_saved && spec.mode == ServiceMode::Replicated { replicas: 0 },
+            Usage::Arriving | Usage::Unmounted | Usage::Left => false,
+        }
+    };
+    let is_awaited = volume.storage != Storage::Shared && store.slots_of_volume(volume).any(waits);
+    is_awaited.then(|| {
+        Change::put(Volume {
+            awaits_restore: true,
+            moving: None,
+            ..volume.clone()
+        })
+    })
 }
 
 /// Returns the managers that may still have the data of the former raft group. Those of an earlier
@@ -171,7 +209,8 @@ fn as_other(node: &Node, survivor: &Survivor, now: Timestamp) -> NodePatch {
         ..node.status.clone()
     };
     let is_displaced = survivor.displaced.contains_key(&node.id);
-    if node.manager.is_none() && node.spec.role == NodeRole::Worker && !is_displaced {
+    let is_worker = node.manager.is_none() && node.spec.role == NodeRole::Worker;
+    if is_worker && !is_displaced && !survivor.is_new_site {
         return NodePatch {
             status: Some(taken_over),
             ..NodePatch::default()
@@ -181,6 +220,16 @@ fn as_other(node: &Node, survivor: &Survivor, now: Timestamp) -> NodePatch {
     // A displaced manager was working a moment ago, so it keeps its tasks as a worker does.
     let status = if is_displaced {
         taken_over
+    } else if survivor.is_new_site {
+        // Without its address, no node sends it a packet. It reports the address again if it connects.
+        NodeStatus {
+            state: NodeState::Down,
+            message: "the cluster was restored without this node".to_owned(),
+            since: now,
+            restarting: false,
+            addr: None,
+            ..taken_over
+        }
     } else {
         NodeStatus {
             state: NodeState::Down,
@@ -228,6 +277,7 @@ mod tests {
             member: member(9),
             replaces: Some(OWN),
             displaced: BTreeMap::new(),
+            is_new_site: false,
         }
     }
 

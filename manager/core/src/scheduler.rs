@@ -52,6 +52,7 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{holds_host_port, outgoing, predecessor};
 use crate::store::Store;
+use crate::volumes::awaited_restore;
 pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
@@ -136,6 +137,7 @@ fn place_group(
     let refusal = crate::privileges::check_task(&first.spec, &draft.store)
         .err()
         .map(|failure| failure.message);
+    let refusal = refusal.or_else(|| awaited_restore(&draft.store, first));
     if let Some(reason) = refusal.or_else(|| awaited_writer(&draft.store, first)) {
         for task in tasks {
             explain_to(draft, task, &reason);

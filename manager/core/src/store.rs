@@ -15,6 +15,7 @@
 mod address;
 mod apply;
 mod availability;
+mod backups;
 mod counts;
 mod difference;
 mod digest;
@@ -38,6 +39,8 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use shoal_proto::backup::Protection;
+use shoal_proto::id::ProtectionId;
 use shoal_proto::id::{
     AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
     VolumeId,
@@ -91,6 +94,7 @@ pub struct Store {
     homes: OrdMap<(ServiceId, u64), Home>,
     former_homes: OrdMap<StackId, Vec<FormerHomes>>,
     tags: OrdMap<ImageNameId, Arc<Tag>>,
+    protections: OrdMap<ProtectionId, Arc<Protection>>,
     kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
     stacks: OrdMap<StackId, Arc<Stack>>,
     /// Index of the objects with the label of a stack.
@@ -488,6 +492,7 @@ impl Store {
             ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
             ObjectKey::Stack(id) => self.stacks.get(&id).cloned().map(Object::Stack),
             ObjectKey::Volume(id) => self.volumes.get(&id).cloned().map(Object::Volume),
+            ObjectKey::Protection(id) => self.protections.get(&id).cloned().map(Object::Protection),
         }
     }
 

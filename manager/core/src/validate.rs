@@ -1,6 +1,7 @@
 //! Validates specs. The messages are those of swarmkit and dockerd, so that users find them on the
 //! web.
 
+mod backups;
 mod container;
 mod host;
 mod level;
@@ -33,7 +34,7 @@ pub(crate) const LONGEST_PAYLOAD_NAME: usize = 64;
 
 /// Fails unless `name` matches swarmkit's pattern `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and has at
 /// most 63 characters.
-fn dns_name(name: &str) -> Result<(), Failure> {
+pub(crate) fn dns_name(name: &str) -> Result<(), Failure> {
     if name.is_empty() {
         return Err(Failure::invalid("meta: name must be provided"));
     }

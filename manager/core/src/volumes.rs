@@ -4,6 +4,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod moves;
+pub mod points;
 mod record;
 pub mod report;
 pub(crate) mod sharers;
@@ -18,8 +19,8 @@ pub(crate) use self::record::record;
 pub use self::record::records;
 pub(crate) use self::state::explain_left;
 pub use self::state::{State, left_by, services, state};
-pub(crate) use self::wait::wait_for;
 pub use self::wait::{Reason, Wait, wait_of};
+pub(crate) use self::wait::{awaited_restore, wait_for};
 use crate::store::{Store, handed_over};
 
 /// Returns a volume after its move, when the target has a verified copy.

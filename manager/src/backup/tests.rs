@@ -32,7 +32,11 @@ fn backup(size: usize) -> Backup {
         cluster: id,
         ..BackupInfo::default()
     };
-    Backup { info, store }
+    Backup {
+        info,
+        store,
+        is_for_new_site: false,
+    }
 }
 
 fn written(backup: &Backup) -> Vec<u8> {

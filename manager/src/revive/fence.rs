@@ -162,7 +162,8 @@ fn former_managers(inner: &Inner, answered: &HashSet<NodeId>) -> Vec<(NodeId, So
     };
     let recovery = store
         .cluster()
-        .and_then(|cluster| cluster.recovery.as_ref());
+        .and_then(|cluster| cluster.recovery.as_ref())
+        .filter(|recovery| !recovery.is_unconfirmed);
     let former = recovery
         .iter()
         .flat_map(|recovery| &recovery.former_managers);

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::row::{Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
-use super::{host, ports};
+use super::{backups, host, ports};
 use crate::job::{Missed, Overlap};
 use crate::level::Feature;
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
@@ -20,7 +20,14 @@ pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
 pub const WAIT_FOR_PORT: &str = "shoal.wait-for-port";
 
 impl Extended for ServiceSpec {
-    const GROUPS: &'static [Group<Self>] = &[STORAGE, UPDATES, ports::GROUP, JOBS, host::GROUP];
+    const GROUPS: &'static [Group<Self>] = &[
+        STORAGE,
+        backups::GROUP,
+        UPDATES,
+        ports::GROUP,
+        JOBS,
+        host::GROUP,
+    ];
 
     fn labels(&self) -> &Labels {
         &self.labels

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
+use crate::backup::Target;
 use crate::id::{ClusterId, NodeId};
 use crate::level::Feature;
 use crate::spec::{AddressPools, ClusterSpec, VolumeAffinity};
@@ -50,6 +51,8 @@ pub struct Cluster {
     /// Level at which the cluster was created; 0 if that was below 4. An upgrade keeps the defaults of this level.
     #[serde(skip_serializing_if = "is_zero")]
     pub first_level: u32,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backup_targets: BTreeMap<String, Target>,
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.
@@ -62,6 +65,10 @@ pub struct Recovery {
     /// The other managers at that time, which are no members any more, each with the address of its
     /// cluster port.
     pub former_managers: BTreeMap<NodeId, SocketAddr>,
+    /// Whether the recovery may be a rehearsal, while the real cluster runs elsewhere. The cluster then contacts no
+    /// former node, changes no backup, and runs no job.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
 }
 
 impl Cluster {
@@ -72,6 +79,12 @@ impl Cluster {
             None if Feature::Volumes.is_in(self.first_level) => VolumeAffinity::Follow,
             None => VolumeAffinity::Preferred,
         }
+    }
+
+    /// Returns whether the cluster has to leave the outside world alone, see [`Recovery::is_unconfirmed`].
+    pub fn is_unconfirmed(&self) -> bool {
+        let recovery = self.recovery.as_ref();
+        recovery.is_some_and(|last| last.is_unconfirmed)
     }
 
     /// Returns whether a node was removed. Its certificate may still be valid.

@@ -47,6 +47,14 @@ pub struct Volume {
     pub moving: Option<VolumeMove>,
     /// `None` if there is no failure to tell.
     pub move_failure: Option<MoveFailure>,
+    /// The nodes that have a standby copy, or are to get one.
+    pub standbys: Vec<StandbyCopy>,
+    /// The epoch that the last restore or promotion has begun; 0 if there was none. Older copies are set aside.
+    pub replaced_in: u64,
+    /// Time at which that epoch began.
+    pub replaced_at: Timestamp,
+    /// Whether the cluster was restored without the volume's node. The volume's services wait meanwhile.
+    pub awaits_restore: bool,
 }
 
 impl Volume {
@@ -127,6 +135,13 @@ pub enum Usage {
     Unmounted,
     /// The slot has started on another node, without this data.
     Left,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyCopy {
+    pub node: NodeId,
+    /// Times of the whole copies that the node has, in order. It has two while it applies a new one.
+    pub points: Vec<Timestamp>,
 }
 
 /// A whole copy with the volume's id on another node.

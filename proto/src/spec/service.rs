@@ -11,6 +11,7 @@ use super::Labels;
 use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
+use crate::backup::BackupSpec;
 use crate::image::DigestSource;
 use crate::job::Schedule;
 use crate::platform::go_architecture;
@@ -58,6 +59,8 @@ pub struct ServiceSpec {
     /// Time that a task keeps running after it has left DNS and the load balancers; `None` if it stops at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_delay_ms: Option<NonZeroU32>,
+    #[serde(skip_serializing_if = "BackupSpec::is_default")]
+    pub backup: BackupSpec,
 }
 
 /// The rule that determines the number of tasks in a service.

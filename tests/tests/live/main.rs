@@ -13,6 +13,7 @@ mod attach;
 mod attest;
 mod audit;
 mod autolock;
+mod backups;
 mod bandwidth;
 mod build;
 mod build_sources;

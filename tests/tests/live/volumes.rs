@@ -20,22 +20,23 @@ services:
 volumes: {data: {}, logs: {}}
 ";
 
-const FILL: &str = "echo orders >rows; busybox chown 1000:7 rows .; busybox chmod 4750 rows
+pub(crate) const FILL: &str =
+    "echo orders >rows; busybox chown 1000:7 rows .; busybox chmod 4750 rows
     busybox ln rows twin; busybox ln -s /nowhere link; busybox mkfifo pipe
     dd if=rows of=sparse bs=1M seek=64; touch -t 200102030405 rows .";
 
 /// Prints the content and the metadata, and fails if the holes were filled.
-const DESCRIBE: &str = "busybox stat -c '%N %F %a %u %g %h %y' . *; cat rows
+pub(crate) const DESCRIBE: &str = "busybox stat -c '%N %F %a %u %g %h %y' . *; cat rows
     test $(busybox stat -c %b sparse) -lt 1000";
 
 /// Runs a command that must succeed, and returns both of its outputs.
-fn shoal(lab: &Lab, line: &str) -> anyhow::Result<String> {
+pub(crate) fn shoal(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let CommandOutput { code, out, err } = lab.own_cli("m1", line)?;
     ensure!(code == 0, "{line}: {err}{out}");
     Ok(err + &out)
 }
 
-fn contains(text: &str, parts: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn contains(text: &str, parts: &[&str]) -> anyhow::Result<()> {
     ensure!(
         parts.iter().all(|part| text.contains(part)),
         "not all of {parts:?} are in: {text}"
@@ -44,7 +45,7 @@ fn contains(text: &str, parts: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Runs a script in the volume of a service's task.
-fn inside(lab: &Lab, service: &str, script: &str) -> anyhow::Result<String> {
+pub(crate) fn inside(lab: &Lab, service: &str, script: &str) -> anyhow::Result<String> {
     let socket = lab.socket("m1");
     let script = format!("cd /data; {script}");
     let args = [
@@ -53,7 +54,12 @@ fn inside(lab: &Lab, service: &str, script: &str) -> anyhow::Result<String> {
     run(&binary(), &args)?.ok().context(script)
 }
 
-fn until_inside(lab: &Lab, service: &str, script: &str, expected: &str) -> anyhow::Result<()> {
+pub(crate) fn until_inside(
+    lab: &Lab,
+    service: &str,
+    script: &str,
+    expected: &str,
+) -> anyhow::Result<()> {
     let agrees = || {
         let found = inside(lab, service, script)?;
         ensure!(found == expected, "{found}");
@@ -62,7 +68,7 @@ fn until_inside(lab: &Lab, service: &str, script: &str, expected: &str) -> anyho
     until(90, &format!("{service} has {expected:?}"), agrees).map(drop)
 }
 
-fn until_said(lab: &Lab, line: &str, part: &str) -> anyhow::Result<()> {
+pub(crate) fn until_said(lab: &Lab, line: &str, part: &str) -> anyhow::Result<()> {
     until(90, line, || contains(&shoal(lab, line)?, &[part])).map(drop)
 }
 

@@ -18,6 +18,8 @@ pub(crate) enum Action {
     ReadLogs,
     /// Asks a registry or the cluster for the digest of a tag.
     ResolveImage,
+    /// Lists backups. The handler shows a deployer only those of its stacks.
+    ListBackups,
     /// Creates a service, network, secret or config. The body names its stack.
     Create,
     PlanStack,
@@ -45,6 +47,7 @@ impl Action {
             Self::Read
                 | Self::ReadLogs
                 | Self::ResolveImage
+                | Self::ListBackups
                 | Self::PlanStack
                 | Self::InspectTask
                 | Self::AdminRead
@@ -55,6 +58,7 @@ impl Action {
         match self {
             Self::Read | Self::ReadLogs => UserRole::Viewer,
             Self::ResolveImage
+            | Self::ListBackups
             | Self::Create
             | Self::PlanStack
             | Self::ChangeStack
@@ -112,9 +116,11 @@ fn check_object(
 ) -> Result<String, ApiError> {
     let deployer = Deployer { user, store };
     let (id, verdict) = match action {
-        Action::Read | Action::ReadLogs | Action::ResolveImage | Action::Create => {
-            (text.to_owned(), Ok(()))
-        }
+        Action::Read
+        | Action::ReadLogs
+        | Action::ResolveImage
+        | Action::ListBackups
+        | Action::Create => (text.to_owned(), Ok(())),
         Action::AdminRead | Action::Admin => {
             (text.to_owned(), Err(Refusal::needs(UserRole::Admin)))
         }

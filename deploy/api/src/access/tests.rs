@@ -22,13 +22,14 @@ const FOR_VIEWERS: &str = "
     GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
     GET /shoal/v1/volumes /shoal/v1/volumes/{name} /shoal/v1/nodes/{id}/volumes
+    GET /shoal/v1/backup-targets /shoal/v1/volumes/{name}/standby
     GET /shoal/v1/scan /shoal/v1/exposure
     GET /shoal/v1/targets/{name} /shoal/v1/usage/tasks /shoal/v1/usage/nodes
     GET /shoal/v1/nodes/{id}/usage /shoal/v1/services/{id}/usage /shoal/v1/services/{id}/why
     GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";
 
 const FOR_DEPLOYERS: &str = "
-    GET /distribution/{name...}/json /shoal/v1/signatures
+    GET /distribution/{name...}/json /shoal/v1/signatures /shoal/v1/backups
     POST /services/create /networks/create /secrets/create /configs/create";
 
 const FOR_THE_OWN_DEPLOYER: &str = "
@@ -40,6 +41,7 @@ const FOR_THE_OWN_DEPLOYER: &str = "
     HEAD /shoal/v1/tasks/{id}/archive
     PUT /shoal/v1/tasks/{id}/archive
     POST /shoal/v1/volumes/{name}/move /shoal/v1/volumes/{name}/cancel
+    POST /shoal/v1/volumes/{name}/restore /shoal/v1/volumes/{name}/promote /shoal/v1/services/{id}/backup
     POST /shoal/v1/volumes/{name}/use /shoal/v1/volumes/{name}/forget
     POST /services/{id}/update /secrets/{id}/update /configs/{id}/update
     POST /shoal/v1/services/{id}/run /shoal/v1/services/{id}/pause /shoal/v1/services/{id}/resume

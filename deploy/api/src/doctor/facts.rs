@@ -8,7 +8,7 @@ use shoal_doctor::cluster::{
 };
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
-use shoal_manager_core::health::{DataFault, DataTrouble};
+use shoal_manager_core::health::{BackupFault, BackupTrouble, DataFault, DataTrouble};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::{constraint, encryption};
 use shoal_proto::id::NodeId;
@@ -54,6 +54,7 @@ impl View {
                 .store
                 .allows(Feature::Volumes)
                 .then(|| stored.default_volume_affinity());
+            cluster.has_state_target = stored.backup_targets.values().any(|one| one.has_state);
             cluster.users = stored.users.clone();
             cluster.data_path_port = stored.pools.data_path_port;
         }
@@ -63,7 +64,7 @@ impl View {
     fn volume_troubles(&self) -> Vec<VolumeTrouble> {
         let all = DataTrouble::all(&self.store).into_iter();
         let distinct = BTreeSet::from_iter(all.map(|trouble| VolumeTrouble {
-            volume: trouble.volume.name.clone(),
+            name: trouble.volume.name.clone(),
             fault: match trouble.fault {
                 DataFault::Left => VolumeFault::Left,
                 DataFault::Awaited => VolumeFault::Awaited,
@@ -72,7 +73,20 @@ impl View {
             detail: trouble.message,
             command: trouble.command,
         }));
-        Vec::from_iter(distinct)
+        let of_backups = BackupTrouble::all(&self.store)
+            .into_iter()
+            .map(|trouble| VolumeTrouble {
+                name: trouble.service,
+                fault: match trouble.fault {
+                    BackupFault::Failed | BackupFault::Late => VolumeFault::Backup,
+                    BackupFault::OnOwnNode => VolumeFault::BackupOnOwnNode,
+                    BackupFault::Standby => VolumeFault::Standby,
+                    BackupFault::Unconfirmed => VolumeFault::Unconfirmed,
+                },
+                detail: trouble.message,
+                command: trouble.command,
+            });
+        distinct.into_iter().chain(of_backups).collect()
     }
 
     /// Nodes that share a host name go by their ids.

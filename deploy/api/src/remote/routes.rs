@@ -17,7 +17,7 @@ use crate::response::empty;
 use crate::router::{Router, route};
 use crate::routes::{advisories, exposure, signatures, software, usage};
 use crate::server::{Server, Transport, serve_connection};
-use crate::swarm::volumes;
+use crate::swarm::{backups, volumes};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -43,6 +43,7 @@ fn router() -> Router<Context> {
         route!(GET "/images/platforms/software", Read => software::list_platforms),
         route!(GET "/doctor", AdminRead => doctor::answer),
         route!(GET "/volumes/usage", Read => volumes::measure),
+        route!(POST "/backups/orders", Admin => backups::obey),
         route!(GET "/stats", Read => usage::measure_tasks),
         route!(GET "/usage", Read => usage::measure_node),
         route!(GET "/services/{id}/usage", Read => usage::recall_service),

@@ -2,23 +2,31 @@
 
 mod selection;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::maybe_done;
 use http::StatusCode;
 use shoal_manager_core::mover::group_of;
+use shoal_operations::backups::{Wish, promotion};
 use shoal_operations::volumes::{Measurements, Sizes, drain};
+use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
 
 use super::access::Cluster;
-use super::find;
+use super::{backups, find};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Answer, empty, json};
 use selection::Selection;
+
+/// Time for which a move waits for the sizes of its volumes.
+const HEAD_START: Duration = Duration::from_millis(50);
 
 /// Checks the level here, because an older leader could not even decode the request.
 async fn open(context: &Context) -> Result<Cluster, ApiError> {
@@ -82,12 +90,16 @@ pub(crate) async fn begin_move(context: Arc<Context>, request: Request) -> Answe
     let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
     let id = named(&cluster, &request, is_used)?.id;
 
-    // A small volume could be gone from its node before a later question.
+    // A small volume could be gone from its node before a later question, and a large one need not wait for the answer.
     let group = group_of(&cluster, id);
-    let measured = Measurements::take(cluster.manager(), &group, Sizes::OfVolumes).await;
+    let measuring = Measurements::take(cluster.manager(), &group, Sizes::OfVolumes);
+    let mut measuring = std::pin::pin!(maybe_done(measuring));
+    let _ = tokio::time::timeout(HEAD_START, &mut measuring).await;
     cluster
         .submit(&request.caller, ControlRequest::MoveVolume { id, to })
         .await?;
+    measuring.as_mut().await;
+    let measured = measuring.take_output().unwrap_or_default();
     json(&measured.show_all(&cluster, &group))
 }
 
@@ -110,6 +122,78 @@ pub(crate) async fn forget(context: Arc<Context>, request: Request) -> Answer {
     submit(&cluster, request, ControlRequest::ForgetVolume(id)).await
 }
 
+/// The parameter `with` names further volumes of the same backup, with commas between them.
+pub(crate) async fn restore(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = backups::open(&context).await?;
+    let query = &request.query;
+    let find_volume = |name: &str| {
+        if cluster.volumes_named(name).next().is_some() {
+            let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
+            return selection::one(&cluster, name, query.get("from"), is_used);
+        }
+        Ok(Arc::new(Volume {
+            name: name.to_owned(),
+            ..Volume::default()
+        }))
+    };
+    let further = query
+        .text("with")
+        .split(',')
+        .filter(|name| !name.is_empty());
+    let names = BTreeSet::from_iter(further.chain([request.id()]));
+    let wish = Wish {
+        volumes: names
+            .into_iter()
+            .map(find_volume)
+            .collect::<Result<_, _>>()?,
+        until: backups::time(&request)?,
+        new_name: query.get("as").map(str::to_owned),
+        node: optional_node(&cluster, &request, "node")?,
+        target: query.get("target").map(str::to_owned),
+    };
+    wish.check(&cluster, &request.caller)?;
+
+    let caller = request.caller;
+    Ok(backups::reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .restore(cluster.manager(), &caller, &wish, &reporter)
+            .await
+    }))
+}
+
+fn optional_node(
+    cluster: &Cluster,
+    request: &Request,
+    parameter: &str,
+) -> Result<Option<NodeId>, ApiError> {
+    let is_given = request.query.get(parameter).is_some();
+    is_given
+        .then(|| node_in(cluster, request, parameter))
+        .transpose()
+}
+
+pub(crate) async fn standby(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = backups::open(&context).await?;
+    let volume = named(&cluster, &request, |volume| !volume.standbys.is_empty())?;
+    json(&promotion(
+        &cluster,
+        &volume,
+        optional_node(&cluster, &request, "to")?,
+    )?)
+}
+
+pub(crate) async fn promote(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = backups::open(&context).await?;
+    let missing = || ApiError::invalid("the parameter \"at\" must name the time of the copy");
+    let promotion = BackupRequest::Promote {
+        id: named(&cluster, &request, |volume| !volume.standbys.is_empty())?.id,
+        node: node_in(&cluster, &request, "to")?,
+        at: backups::time(&request)?.ok_or_else(missing)?,
+    };
+    submit(&cluster, request, ControlRequest::Backups(promotion)).await
+}
+
 pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
     let cluster = open(&context).await?;
     let node = find::node(&cluster, request.id())?.id;
@@ -117,6 +201,10 @@ pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
 }
 
 /// The answer of a node to its managers.
-pub(crate) async fn measure(context: Arc<Context>, _: Request) -> Answer {
-    json(&context.engine.volumes().copy_usage().await?)
+pub(crate) async fn measure(context: Arc<Context>, request: Request) -> Answer {
+    let volumes = context.engine.volumes();
+    json(&match request.query.flag("progress") {
+        true => volumes.copies_in_work().await?,
+        false => volumes.copy_usage().await?,
+    })
 }

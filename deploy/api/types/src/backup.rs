@@ -1,6 +1,7 @@
-//! Types of the backup of a cluster. Docker has none.
+//! Types of backups. Docker has none.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use shoal_proto::backup::Hidden;
 
 /// The answer to `/swarm/restore?check=1`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -20,4 +21,104 @@ pub struct NeededImage {
     pub services: Vec<String>,
     /// Host names of the ready nodes that keep the image.
     pub nodes: Vec<String>,
+}
+
+/// The way into a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupAccess {
+    /// `s3:` with an address and a bucket, or the absolute path of a folder.
+    pub location: String,
+    pub password: Hidden,
+    #[serde(rename = "AccessKeyID")]
+    pub access_key_id: Hidden,
+    pub secret_access_key: Hidden,
+    /// Empty if restic asks the server.
+    pub region: String,
+    /// The image with restic; empty selects the default.
+    pub image: String,
+}
+
+/// Empty texts select the defaults.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NewBackupTarget {
+    pub name: String,
+    pub access: BackupAccess,
+    /// The node that has the folder; empty if all nodes share it.
+    pub node: String,
+    pub schedule: String,
+    pub time_zone: String,
+    pub keep: String,
+    /// Whether the cluster's state stays out of this target.
+    pub without_state: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupTarget {
+    pub name: String,
+    pub location: String,
+    /// Empty unless one node has the folder.
+    pub node: String,
+    pub image: String,
+    pub schedule: String,
+    pub time_zone: String,
+    pub keep: String,
+    /// Whether the target has passed its test.
+    pub is_ready: bool,
+    pub has_state: bool,
+    /// Time of the last backup of the cluster's state; empty if there is none.
+    pub state_saved_at: String,
+    pub services: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Backup {
+    /// Id of restic's snapshot.
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub target: String,
+    pub created_at: String,
+    /// Empty for the cluster's state.
+    pub service: String,
+    /// Number of the slot, or the node's id in a global service.
+    pub slot: String,
+    pub volumes: Vec<String>,
+    pub size_bytes: u64,
+}
+
+/// One line in the answer to a long request about backups.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupEvent {
+    /// The subject of the step or message.
+    pub name: String,
+    /// Empty unless the event tells progress.
+    pub step: String,
+    pub done_bytes: u64,
+    /// 0 if it is unknown.
+    pub total_bytes: u64,
+    /// A result; empty if the event has none.
+    pub message: String,
+    /// Empty unless a part of the work has failed.
+    pub error: String,
+    /// Marks the last event. An answer without it was cut off.
+    pub is_end: bool,
+}
+
+/// The standby copy that a promotion would take.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Promotion {
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    pub node: String,
+    /// Later writes are lost.
+    pub copied_at: String,
+    /// Whether the copy has the data that the last restore or promotion has replaced.
+    pub is_replaced: bool,
+    /// All volumes that go on from this copy.
+    pub volumes: Vec<String>,
 }

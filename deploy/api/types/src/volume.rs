@@ -31,6 +31,17 @@ pub struct ClusterVolume {
     pub move_error: String,
     /// The replicas that should run with the volume, and do not.
     pub awaited_tasks: Vec<AwaitedTask>,
+    pub standbys: Vec<VolumeStandby>,
+    /// Time of the last backup; empty if the cluster knows of none.
+    pub backed_up_at: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumeStandby {
+    pub node: String,
+    /// Empty until the first copy is whole.
+    pub copied_at: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

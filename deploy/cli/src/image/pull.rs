@@ -43,6 +43,18 @@ impl PullArgs {
     }
 }
 
+/// Pulls an image that another command needs.
+pub(crate) async fn pull_for_use(context: &Context, image: &str) -> anyhow::Result<()> {
+    output::note(format!("Pulling {image}"));
+    pull(
+        context,
+        chosen(image, false, To::Nowhere)?,
+        None,
+        To::Nowhere,
+    )
+    .await
+}
+
 /// Returns the name of the image or, with `all_tags`, of the repository.
 pub(super) fn chosen(image: &str, all_tags: bool, to: To) -> anyhow::Result<Name<'_>> {
     let name = Name::parse(image);

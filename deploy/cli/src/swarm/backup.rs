@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use shoal_api_types::{CheckedBackup, NeededImage};
 
 use crate::archive_file::{Keep, save_to};
+use crate::backup::access::{AccessFlags, password};
+use crate::backup::events::follow;
+use crate::backup::until;
+use crate::client::{Request, escape, is_not_found};
 use crate::context::Context;
-use crate::exit::fail;
 use crate::image::content;
 use crate::output;
 
@@ -94,12 +96,29 @@ former manager; other nodes join again.
 
 Example:
   shoal swarm restore --passphrase-file key.txt swarm.backup
-  shoal swarm restore --check --passphrase-file key.txt swarm.backup"
+  shoal swarm restore --check --passphrase-file key.txt swarm.backup
+  shoal swarm restore --password-file backup.key --keys-file s3.env --target s3:https://s3.example.com/shop"
 )]
 pub(super) struct RestoreArgs {
-    /// File with the passphrase
-    #[arg(long, value_name = "FILE")]
-    passphrase_file: PathBuf,
+    /// File with the passphrase, or with the password of the target
+    #[arg(
+        long,
+        visible_alias = "password-file",
+        value_name = "FILE",
+        required_unless_present = "confirm"
+    )]
+    passphrase_file: Option<PathBuf>,
+    /// Restore the whole site from this backup target: s3:https://SERVER/BUCKET, or a folder on this node
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["file", "check", "force"])]
+    target: Option<String>,
+    #[command(flatten)]
+    access: AccessFlags,
+    /// Take the target's last state up to this time
+    #[arg(long, value_name = "TIME", requires = "target")]
+    at: Option<String>,
+    /// Tell a cluster that was restored from a target that it is no rehearsal
+    #[arg(long, conflicts_with_all = ["file", "check", "target"])]
+    confirm: bool,
     /// Only check that the backup is complete
     #[arg(long)]
     check: bool,
@@ -126,23 +145,81 @@ pub(super) struct RestoreArgs {
     )]
     data_path_addr: String,
     /// Backup, or - for STDIN
-    #[arg(value_name = "FILE|-")]
-    file: String,
+    #[arg(value_name = "FILE|-", required_unless_present_any = ["target", "confirm"])]
+    file: Option<String>,
 }
 
 impl RestoreArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let file = (self.file != "-").then(|| Path::new(&self.file));
+        let Some(passphrase_file) = self.passphrase_file.as_deref().filter(|_| !self.confirm)
+        else {
+            let request = context.client.post("/shoal/v1/site/confirm");
+            request.query_if("force", self.force).done().await?;
+            return output::line("The cluster is confirmed. Its jobs and backups run again.");
+        };
+        match &self.target {
+            Some(location) => self.restore_site(context, location, passphrase_file).await,
+            None => self.restore_file(context, passphrase_file).await,
+        }
+    }
+
+    fn with_addresses<'a>(&self, request: Request<'a>) -> Request<'a> {
+        request
+            .query("advertiseAddr", &self.advertise_addr)
+            .query("listenAddr", &self.listen_addr)
+            .query("dataPathAddr", &self.data_path_addr)
+    }
+
+    async fn restore_site(
+        &self,
+        context: &Context,
+        location: &str,
+        password_file: &Path,
+    ) -> anyhow::Result<()> {
+        let access = self.access.read(location, password_file)?;
+        let until = until(context, self.at.as_deref())?;
+        let image = context
+            .client
+            .get(format!("/images/{}/json", escape(&access.image)))
+            .done()
+            .await;
+        if image.as_ref().is_err_and(is_not_found) {
+            crate::image::pull::pull_for_use(context, &access.image).await?;
+        }
+
+        let request = self.with_addresses(context.client.post("/shoal/v1/site/restore"));
+        follow(
+            request
+                .query_some("at", until)
+                .body(serde_json::to_value(access)?),
+        )
+        .await?;
+        output::note(
+            "WARNING: The restored services hold the real secrets, and can reach the real mail servers, payment \
+             services and databases. Rehearse only on machines that cannot.",
+        );
+        let swarm = context.swarm().await?;
+        super::token::print_join_command(context, "worker", &swarm.join_tokens.worker).await?;
+        output::line(
+            "After the joins, bring the volumes back with `shoal backup restore --all`.\n\
+             Unless this is a rehearsal, finish with `shoal swarm restore --confirm`.",
+        )?;
+        print_unlock_key(context).await
+    }
+
+    async fn restore_file(&self, context: &Context, passphrase_file: &Path) -> anyhow::Result<()> {
+        let file = self
+            .file
+            .as_deref()
+            .filter(|file| *file != "-")
+            .map(Path::new);
         let request = context
             .client
             .post("/swarm/restore")
-            .header(PASSPHRASE, passphrase(&self.passphrase_file)?)
+            .header(PASSPHRASE, passphrase(passphrase_file)?)
             .query_if("check", self.check)
-            .query_if("force", self.force)
-            .query("advertiseAddr", &self.advertise_addr)
-            .query("listenAddr", &self.listen_addr)
-            .query("dataPathAddr", &self.data_path_addr);
-        let request = request.tar(content(file).await?);
+            .query_if("force", self.force);
+        let request = self.with_addresses(request).tar(content(file).await?);
         if self.check {
             let backup: CheckedBackup = request.decode().await?;
             name_images(&backup.images);
@@ -162,21 +239,21 @@ impl RestoreArgs {
              be back, too: check `shoal user ls`.",
         );
 
-        // The backup may bring back a key that the operator no longer has.
-        match super::unlock_key(context).await?.as_str() {
-            "" => Ok(()),
-            key => super::print_unlock(key),
-        }
+        print_unlock_key(context).await
+    }
+}
+
+/// The backup may bring back a key that the operator no longer has.
+async fn print_unlock_key(context: &Context) -> anyhow::Result<()> {
+    match super::unlock_key(context).await?.as_str() {
+        "" => Ok(()),
+        key => super::print_unlock(key),
     }
 }
 
 /// Reads a passphrase, which is the first line of the file. Returns it in base64.
 fn passphrase(file: &Path) -> anyhow::Result<String> {
-    let unusable = || format!("cannot use the passphrase file {}", file.display());
-    let content = std::fs::read(file).with_context(unusable)?;
-    let line = shoal_proto::text::passphrase(&content)
-        .map_err(|reason| fail(1, format!("{}: {reason}", unusable())))?;
-    Ok(STANDARD.encode(line))
+    Ok(STANDARD.encode(password(file)?))
 }
 
 #[cfg(test)]

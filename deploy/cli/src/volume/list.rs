@@ -5,6 +5,7 @@ use serde_json::json;
 use shoal_api_types::{ClusterVolume, Volume, VolumeList};
 
 use super::cluster;
+use crate::backup::to_the_second;
 use crate::client::Filters;
 use crate::context::Context;
 use crate::listing::{Listing, Row, row, with_labels};
@@ -32,10 +33,16 @@ const OF_CLUSTER: Listing = Listing {
         ("Size", "SIZE"),
         ("Services", "USED BY"),
         ("State", "STATE"),
+        ("Copies", "COPIES"),
         ("Message", "MESSAGE"),
     ],
     table: "{{.Name}}\t{{.Node}}\t{{.Size}}\t{{.Services}}\t{{.State}}",
     quiet: "{{.Name}}",
+};
+
+const WITH_COPIES: Listing = Listing {
+    table: "{{.Name}}\t{{.Node}}\t{{.Size}}\t{{.Services}}\t{{.State}}\t{{.Copies}}\t{{.Message}}",
+    ..OF_CLUSTER
 };
 
 const WITH_MESSAGES: Listing = Listing {
@@ -99,7 +106,9 @@ impl ListArgs {
         volumes.sort_by_cached_key(|volume| (natural(&volume.name), natural(&volume.node)));
 
         let has_messages = volumes.iter().any(|volume| !volume.message.is_empty());
-        let listing = if has_messages {
+        let listing = if volumes.iter().any(|volume| !copies(volume).is_empty()) {
+            WITH_COPIES
+        } else if has_messages {
             WITH_MESSAGES
         } else {
             OF_CLUSTER
@@ -121,6 +130,20 @@ fn volume_row(volume: Volume) -> Row {
     with_labels(row, &json!(volume.labels))
 }
 
+/// Names the last backup and the standby copies, each with its time.
+fn copies(volume: &ClusterVolume) -> String {
+    let backup = (!volume.backed_up_at.is_empty())
+        .then(|| format!("backup {}", to_the_second(&volume.backed_up_at)));
+    let standbys = volume
+        .standbys
+        .iter()
+        .map(|one| match one.copied_at.as_str() {
+            "" => format!("{} not yet", one.node),
+            time => format!("{} {}", one.node, to_the_second(time)),
+        });
+    Vec::from_iter(backup.into_iter().chain(standbys)).join(", ")
+}
+
 fn cluster_row(volume: &ClusterVolume) -> Row {
     row([
         ("ID", volume.id.clone()),
@@ -134,6 +157,7 @@ fn cluster_row(volume: &ClusterVolume) -> Row {
         ),
         ("Services", volume.services.join(", ")),
         ("State", volume.state.as_str().to_owned()),
+        ("Copies", copies(volume)),
         ("Message", cluster::message(volume)),
     ])
 }

@@ -101,7 +101,7 @@ impl MoveArgs {
                 return Ok(());
             }
             screen.show(&lines);
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL / 4).await;
         }
     }
 }

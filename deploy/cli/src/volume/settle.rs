@@ -1,12 +1,13 @@
-//! The commands `volume use` and `volume forget`, with which a user decides about data.
+//! The commands `volume use`, `volume promote` and `volume forget`, with which a user decides about data.
 
 use clap::Args;
-use shoal_api_types::ClusterVolume;
+use shoal_api_types::{ClusterVolume, Promotion};
 
 use super::cluster::{explained, path, sized};
+use crate::backup::to_the_second;
 use crate::context::Context;
 use crate::exit::fail;
-use crate::{confirm, output};
+use crate::{confirm, human, output};
 
 /// Choose the node whose volume of a name has the right data
 #[derive(Debug, Args)]
@@ -30,6 +31,63 @@ impl UseArgs {
         let request = context.client.post(path(&volume) + "/use");
         explained(context, request.query("node", &node).done().await).await?;
         output::line(format!("Services now use the volume {volume} on {node}."))
+    }
+}
+
+/// Go on from the newest standby copy of a volume
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The tasks start on the standby's node. The former node keeps its data in a volume NAME-replaced-TIME.
+Example:
+  shoal volume promote shop_data"
+)]
+pub(super) struct PromoteArgs {
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    force: bool,
+    /// Node of the volume, if several nodes have one of this name; it may have been removed
+    #[arg(long, value_name = "NODE")]
+    from: Option<String>,
+    /// Take the copy on this node
+    #[arg(long)]
+    node: Option<String>,
+    /// Volume name
+    volume: String,
+}
+
+impl PromoteArgs {
+    pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let path = path(&self.volume);
+        let request = context.client.get(format!("{path}/standby"));
+        let request = request
+            .query_some("node", self.from.as_ref())
+            .query_some("to", self.node);
+        let copy: Promotion = explained(context, request.decode().await).await?;
+        let volumes = copy.volumes.join(", ");
+        let mut loss = format!(
+            "The writes to {volumes} after {} ({}) are lost.",
+            to_the_second(&copy.copied_at),
+            human::since(&copy.copied_at, context.now()).to_lowercase()
+        );
+        if copy.is_replaced {
+            loss += " This copy is older than the last restore or promotion, and undoes that.";
+        }
+        if self.force {
+            output::note(&loss);
+        } else if !confirm(&loss)? {
+            return Err(fail(1, "nothing was promoted: answer y, or add --force"));
+        }
+
+        let request = context
+            .client
+            .post(path + "/promote")
+            .query_some("node", self.from);
+        request
+            .query("to", &copy.node_id)
+            .query("at", &copy.copied_at)
+            .done()
+            .await?;
+        output::line(format!("Services now use {volumes} on {}.", copy.node))
     }
 }
 

@@ -63,6 +63,8 @@ export interface Volume {
   Services: string[];
   IsNeeded: boolean;
   SizeBytes: number | null;
+  Standbys: { Node: string; CopiedAt: string }[];
+  BackedUpAt: string;
   Move: { DoneBytes: number; TotalBytes: number } | null;
   MoveError: string;
 }

@@ -2,7 +2,7 @@
 
 /** @import { Volume } from "../api/types" */
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
-import { bytes } from "../model/format.js";
+import { age, bytes } from "../model/format.js";
 import { urgentFirst, volumeHealth } from "../model/health.js";
 import { badge, bar, link, loaded, pageHeader, sentence } from "../parts/basics.js";
 import { html } from "../parts/html.js";
@@ -31,9 +31,21 @@ function volumeTable(volumes) {
       Size: ({ SizeBytes }) => (SizeBytes === null ? "–" : bytes(SizeBytes)),
       "Used by": ({ Services }) =>
         Services.map((name, index) => [index > 0 && ", ", link(name, "services", name)]),
+      Copies: copies,
       Details: (volume) => volume.Message && progress(volume),
     },
   });
+}
+
+/**
+ * Names the last backup and the standby copies, each with its age.
+ * @param {Volume} volume
+ */
+function copies({ BackedUpAt, Standbys }) {
+  const old = (/** @type {string} */ time) =>
+    time ? age((Date.now() - Date.parse(time)) / 1000) : "not yet";
+  const standbys = Standbys.map(({ Node, CopiedAt }) => `${Node}: ${old(CopiedAt)}`);
+  return [...(BackedUpAt ? [`backup: ${old(BackedUpAt)}`] : []), ...standbys].join(", ");
 }
 
 /** @param {{Message: string, Move?: Volume["Move"]}} step */

@@ -87,6 +87,9 @@ fn check_count(cluster: &Cluster) -> Option<Finding> {
 
 /// Workers count, too, because a demotion does not spoil a node's backups.
 fn check_backups(cluster: &Cluster) -> Option<Finding> {
+    if cluster.has_state_target {
+        return None;
+    }
     let detail = match cluster
         .answers()
         .filter_map(|(_, answer)| answer.backup_age)

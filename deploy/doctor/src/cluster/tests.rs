@@ -414,7 +414,7 @@ fn follow_is_recommended_until_it_applies() {
 #[test]
 fn data_that_was_left_is_a_finding() {
     let trouble = VolumeTrouble {
-        volume: "rows".into(),
+        name: "rows".into(),
         fault: VolumeFault::Left,
         detail: String::new(),
         command: "shoal volume use rows n1".into(),

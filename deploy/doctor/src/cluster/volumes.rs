@@ -3,13 +3,17 @@
 use shoal_proto::spec::VolumeAffinity;
 
 use super::Cluster;
-use crate::check::{VOLUME_AWAITED, VOLUME_DEFAULT, VOLUME_LEFT, VOLUME_MOVE};
+use crate::check::{
+    BACKUP_FAILED, BACKUP_NODE, RESTORE_UNCONFIRMED, STANDBY_COPY, VOLUME_AWAITED, VOLUME_DEFAULT,
+    VOLUME_LEFT, VOLUME_MOVE,
+};
 use crate::finding::{Finding, Object};
 
 /// A problem as `service why` explains it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VolumeTrouble {
-    pub volume: String,
+    /// The volume, or the service of a backup; empty for the cluster itself.
+    pub name: String,
     pub fault: VolumeFault,
     pub detail: String,
     pub command: String,
@@ -20,6 +24,10 @@ pub enum VolumeFault {
     Left,
     Awaited,
     Unmoved,
+    Backup,
+    BackupOnOwnNode,
+    Standby,
+    Unconfirmed,
 }
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
@@ -35,8 +43,18 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             VolumeFault::Left => VOLUME_LEFT,
             VolumeFault::Awaited => VOLUME_AWAITED,
             VolumeFault::Unmoved => VOLUME_MOVE,
+            VolumeFault::Backup => BACKUP_FAILED,
+            VolumeFault::BackupOnOwnNode => BACKUP_NODE,
+            VolumeFault::Standby => STANDBY_COPY,
+            VolumeFault::Unconfirmed => RESTORE_UNCONFIRMED,
         };
-        let object = Object::new("volume", &trouble.volume);
+        let object = match trouble.fault {
+            _ if trouble.name.is_empty() => Object::cluster(),
+            VolumeFault::Left | VolumeFault::Awaited | VolumeFault::Unmoved => {
+                Object::new("volume", &trouble.name)
+            }
+            _ => Object::new("service", &trouble.name),
+        };
         findings.push(check.found(&object, &trouble.detail, &trouble.command));
     }
     findings

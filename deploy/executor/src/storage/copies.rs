@@ -1,11 +1,14 @@
-//! Carries out the agent's orders about volumes.
+//! Carries out the agent's orders about volumes, and connects the worker for backups with the other nodes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use shoal_agent::volumes::{Pass, VolumeDisk, async_trait};
+use shoal_backup::{Membership, Peer};
+use shoal_copier::{Control, Summary, Target};
 use shoal_engine::volume::{Needs, VolumeStore};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::dial_node;
@@ -69,12 +72,12 @@ impl EngineVolumes {
         })
     }
 
-    async fn connect(&self, pass: &Pass) -> Result<impl Stream + use<>, Failure> {
-        let Some(ip) = pass.transfer.peer_addr else {
+    async fn connect(&self, peer: Peer) -> Result<impl Stream + use<>, Failure> {
+        let Some(ip) = peer.addr else {
             return Err(Failure::unavailable("the source has reported no address"));
         };
         let addr = SocketAddr::new(ip, IMAGE_PORT).to_string();
-        let dialled = dial_node(&self.identity, pass.transfer.peer, &addr, CONNECT_TIMEOUT).await;
+        let dialled = dial_node(&self.identity, peer.node, &addr, CONNECT_TIMEOUT).await;
         let stream = dialled.map_err(|error| {
             Failure::unavailable(format!(
                 "{}: check that the source runs, and that TCP port {IMAGE_PORT} is open between the nodes",
@@ -110,6 +113,10 @@ impl VolumeDisk for EngineVolumes {
         self.change(copy, VolumeStore::retire_copy).await
     }
 
+    async fn set_aside(&self, copy: &CopyReport) -> Result<(), Failure> {
+        self.change(copy, VolumeStore::set_aside).await
+    }
+
     async fn drop_tombstone(&self, copy: &CopyReport) -> Result<(), Failure> {
         self.change(copy, VolumeStore::drop_tombstone).await
     }
@@ -135,8 +142,37 @@ impl VolumeDisk for EngineVolumes {
             }
         }
 
-        let stream = unless_cancelled(cancel, self.connect(pass)).await?;
+        let peer = Peer {
+            node: pass.transfer.peer,
+            addr: pass.transfer.peer_addr,
+        };
+        let stream = unless_cancelled(cancel, self.connect(peer)).await?;
         self.transfers.receive(stream, pass, cancel).await
+    }
+}
+
+impl Membership for EngineVolumes {
+    fn obtain<'a>(&'a self, image: &'a NeededImage) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let _claim = self.claim(image);
+            self.pulls.ensure(&image.name, &image.auth).await
+        })
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        peer: Peer,
+        ticket: u64,
+        mark: Mark,
+        target: Target,
+        control: &'a Control,
+    ) -> BoxFuture<'a, Result<Summary, Failure>> {
+        Box::pin(async move {
+            let stream = self.connect(peer).await?;
+            self.transfers
+                .receive_point(stream, ticket, mark, target, control)
+                .await
+        })
     }
 }
 

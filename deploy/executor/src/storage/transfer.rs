@@ -1,10 +1,11 @@
-//! One pass of a move between two nodes.
+//! One pass between two nodes, of a move or of a point for a standby or a backup.
 //!
 //! The target connects to the source's image port, and names the pass. The source compares the request with its own
 //! record, and describes the volume. The connection then belongs to the copier.
 
 mod greeting;
 mod order;
+mod point;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -12,6 +13,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use shoal_backup::Worker;
 use shoal_copier::{Control, Error, Pass};
 use shoal_engine::remap::IdMap;
 use shoal_engine::volume::VolumeStore;
@@ -35,6 +37,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
 #[derive(Debug)]
 pub(crate) struct Transfers {
     pub(super) store: VolumeStore,
+    /// Has the points; `None` if the node offers none.
+    worker: Option<Arc<Worker>>,
     /// `None` without `userns-remap`.
     id_map: Option<IdMap>,
     tracker: TaskTracker,
@@ -48,11 +52,13 @@ pub(crate) struct Transfers {
 impl Transfers {
     pub(crate) fn new(
         store: VolumeStore,
+        worker: Option<Arc<Worker>>,
         id_map: Option<IdMap>,
         tracker: TaskTracker,
     ) -> Arc<Self> {
         Arc::new(Self {
             store,
+            worker,
             id_map,
             tracker,
             early_turns: Semaphore::new(SENT_AT_ONCE),

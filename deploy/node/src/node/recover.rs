@@ -34,7 +34,10 @@ struct Addresses<'a> {
 }
 
 /// Fails if one of these managers accepts connections. It would stop when it learns of the recovery.
-async fn refuse_living(transport: &Transport, managers: &[SocketAddr]) -> Result<(), Failure> {
+pub(super) async fn refuse_living(
+    transport: &Transport,
+    managers: &[SocketAddr],
+) -> Result<(), Failure> {
     let dials = managers.iter().map(|addr| async move {
         let dial = tokio::time::timeout(DIAL, transport.connect(&addr.to_string())).await;
         matches!(dial, Ok(Ok(_))).then_some(addr)
@@ -86,7 +89,8 @@ impl Node {
             data_path: &request.data_path_addr,
         };
         if matches!(self.membership(), Membership::None) {
-            if !request.force {
+            // A new site leaves the former managers alone until a user confirms it.
+            if !request.force && !backup.is_for_new_site {
                 refuse_living(&self.shared.options.transport, &backup.managers()).await?;
             }
             return self.found_from(backup, &addresses).await;

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use shoal_engine::image::reference::Reference;
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::volumes::points::together;
 use shoal_manager_core::{mover, revision};
+use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ServiceId, VolumeId};
@@ -31,6 +33,23 @@ pub(crate) fn check_change(
         return Ok(());
     };
     change(Deployer { user, store }, request).map_err(|refusal| refusal.of(user))
+}
+
+/// Fails unless the caller may replace the data of the volumes with this name.
+pub(crate) fn check_volume(caller: &Caller, store: &Store, name: &str) -> Result<(), Failure> {
+    let Some(user) = caller.limits() else {
+        return Ok(());
+    };
+    volume(Deployer { user, store }, name).map_err(|refusal| refusal.of(user))
+}
+
+/// Fails unless the caller may pause the tasks of a service, and run its command for backups.
+pub(crate) fn check_backup(caller: &Caller, store: &Store, id: ServiceId) -> Result<(), Failure> {
+    check_change(
+        caller,
+        store,
+        &mut ControlRequest::RunJob { id, replace: false },
+    )
 }
 
 /// Returns whether a new spec may take the registry login of a `known` one. A deployer could otherwise send an admin's
@@ -100,6 +119,17 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
         Request::UseVolume { name, node: _ } => volume(deployer, name),
         Request::ForgetVolume(id) => volume_by_id(deployer, *id),
 
+        Request::Backups(BackupRequest::Promote { id, .. }) => {
+            volume_by_id(deployer, *id)?;
+            let group = deployer
+                .store
+                .volume(*id)
+                .map(|one| together(deployer.store, one));
+            group
+                .iter()
+                .flatten()
+                .try_for_each(|one| volume(deployer, &one.name))
+        }
         _ => Err(Refusal::needs(UserRole::Admin)),
     }
 }
@@ -128,6 +158,8 @@ fn service(
         rebalances: _,
         skips_port_wait: _,
         stop_delay_ms: _,
+        // The command runs inside a task, which `check_task` confines. No container of the service sees the target.
+        backup: _,
     } = spec;
     scope.check_name(
         "service",

@@ -49,7 +49,12 @@ impl Measurements {
                 .is_some_and(|node| node.status.is_responsive())
         });
 
-        let ask = |node| async move { (node, fetch(manager, node, "/volumes/usage").await) };
+        // Measuring a copy that is still growing would only slow its move down.
+        let path = match sizes {
+            Sizes::None => "/volumes/usage?progress=1",
+            Sizes::OfVolumes | Sizes::OfAllNodes => "/volumes/usage",
+        };
+        let ask = |node| async move { (node, fetch(manager, node, path).await) };
         let answers = stream::iter(nodes).map(ask).buffer_unordered(FAN_OUT);
         let answers: Vec<_> = answers
             .take_until(tokio::time::sleep(TIME_LIMIT))
@@ -94,7 +99,7 @@ impl Measurements {
         if let (Some(stored), Some(pass)) = (&volume.moving, &mut shown.moving)
             && let Some(progress) = self
                 .copies(volume, stored.to)
-                .find_map(|copy| copy.progress)
+                .find_map(|copy| copy.progress.filter(|pass| pass.total_bytes > 0))
         {
             pass.done_bytes = progress.done_bytes;
             pass.total_bytes = progress.total_bytes;
@@ -131,9 +136,12 @@ const fn is_visible(copy: &CopyUsage) -> bool {
 
 fn other_copy(store: &Store, node: NodeId, copy: &CopyUsage) -> ClusterVolume {
     let kind = match copy.state {
-        CopyState::Retired => "outdated",
-        CopyState::Closed => "closed",
-        _ => "unfinished",
+        _ if copy.is_shadow => "shadow".to_owned(),
+        CopyState::Retired => "outdated".to_owned(),
+        CopyState::Closed => "closed".to_owned(),
+        CopyState::Standby { at } => format!("standby of {}", at.whole_seconds()),
+        CopyState::Restored { .. } => "restored, but not in use".to_owned(),
+        _ => "unfinished".to_owned(),
     };
     ClusterVolume {
         id: copy
@@ -146,7 +154,7 @@ fn other_copy(store: &Store, node: NodeId, copy: &CopyUsage) -> ClusterVolume {
         state: VolumeState::Copy,
         message: match copy.expires_at {
             Some(end) => format!("{kind}, kept until {end}"),
-            None => kind.to_owned(),
+            None => kind,
         },
         size_bytes: copy.bytes,
         ..ClusterVolume::default()
@@ -162,6 +170,7 @@ mod tests {
         let store = Store::new();
         let volume = Volume::default();
         let copy = |state, bytes| CopyUsage {
+            is_shadow: false,
             name: volume.name.clone(),
             mark: Some(volume.mark()),
             state,

@@ -48,6 +48,7 @@ const RESERVED: &[Metric<NodeUsage>] = &[
 ];
 
 pub(super) fn add(page: &mut Page, store: &Store, members: &[MemberStatus], restarts: &Restarts) {
+    super::backups::add(page, store);
     let services = store.services().filter(|service| !service.pending_delete);
     let services: Vec<&Service> = services.map(AsRef::as_ref).collect();
     add_services(page, store, &services);

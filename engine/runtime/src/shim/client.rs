@@ -98,7 +98,7 @@ impl ShimError {
 /// The program that shims run. Open the program once and keep the value, because it owns the zygote
 /// process that all shims are forked from.
 #[derive(Debug, Clone)]
-pub struct ShimProgram(Arc<Zygote>);
+pub struct ShimProgram(pub(super) Arc<Zygote>);
 
 impl ShimProgram {
     /// Opens the program through a new read-only mount and starts the zygote. `path` is

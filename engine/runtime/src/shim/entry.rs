@@ -16,6 +16,7 @@ use shoal_engine_sys::signal::ChildEvents;
 use super::config::{
     BUNDLE_FILE, EXEC_FILE, ExecConfig, LogSink, SOCKET_FILE, SPEC_FILE, ShimConfig,
 };
+use super::freezer;
 use super::protocol::{LOG_FAILURE, Response, RuntimeFailure, message};
 use super::server::{Parts, Server, ServerOptions, Streams};
 use super::warnings::{self, say};
@@ -29,9 +30,10 @@ const BACKGROUND_OUTPUT: Duration = Duration::from_secs(10);
 
 /// Runs a shim process and returns its exit code. `args` are the arguments after the word `shim`:
 /// `run --dir D` for a container, `exec --dir D` for an exec, or `zygote` for the process that
-/// other shims are forked from. Must be called before any thread exists.
+/// other shims are forked from, or `freeze` for the [`freezer`]. Must be called before any thread exists.
 pub fn main(args: &[OsString]) -> i32 {
     let launch = match args {
+        [verb, rest @ ..] if verb == freezer::VERB => return freezer::main(rest),
         [verb, ..] if verb == "zygote" => detach().and_then(zygote::run),
         [verb, flag, dir] if flag == "--dir" && (verb == "run" || verb == "exec") => {
             detach().map(|control| {

@@ -33,7 +33,7 @@ const TITLE_BYTES: usize = 400;
 /// exited.
 #[derive(Debug)]
 pub(super) struct Zygote {
-    program: SealedProgram,
+    pub(super) program: SealedProgram,
     running: Mutex<Option<Running>>,
 }
 

@@ -388,3 +388,69 @@ fn a_folder_under_another_name_is_another_volume() {
     let copy = &node.store.copies()[0];
     assert_eq!((copy.state, copy.mark), (Open, None));
 }
+
+/// Gives a node whole data of the time 5 in a spare copy.
+fn add_point(node: &Node, role: Role, rows: &str) {
+    let spares = node.store.take_spares(&[(role, "db".into(), ID)]);
+    let spare = spares.unwrap().unwrap().remove(0);
+    spare.begin_change(OLD, &Description::default()).unwrap();
+    std::fs::write(spare.data.join("rows"), rows).unwrap();
+    spare.finish(Timestamp(5)).unwrap();
+}
+
+#[test]
+fn a_killed_promotion_never_opens_the_standby_with_the_old_mark() {
+    let standby = || {
+        let node = Node::empty();
+        add_point(&node, Role::Standby, "orders");
+        node
+    };
+    let point = CopyState::Standby { at: Timestamp(5) };
+    let seen = states_after_kills(standby, |node| node.open(NEW));
+    assert_eq!(
+        seen,
+        [(point, OLD), (point, NEW), (Closed, NEW), (Open, NEW)]
+    );
+}
+
+#[test]
+fn replaced_data_outlasts_prunes_restarts_and_further_restores() {
+    let mut node = Node::source();
+    for (epoch, rows) in [(1, "first"), (2, "second")] {
+        add_point(&node, Role::Restored, rows);
+        node.store.close_copy("db", Mark { id: ID, epoch }).unwrap();
+        node.store.set_aside("db", Mark { id: ID, epoch }).unwrap();
+        let point = node.store.copies().pop().unwrap();
+        node.store
+            .open_copy(
+                &point,
+                Mark {
+                    id: ID,
+                    epoch: epoch + 1,
+                },
+            )
+            .unwrap();
+        node.wait_a_week();
+    }
+
+    node.need("db");
+    assert_eq!(node.spared().len(), 3);
+    let mut rows = node.rows();
+    rows.sort();
+    assert_eq!(rows, ["first", "orders", "second"]);
+}
+
+#[test]
+fn a_move_begins_with_the_shadow_unless_that_has_the_newest_point() {
+    let node = Node::empty();
+    add_point(&node, Role::Shadow, "orders");
+    assert!(!node.receive(OLD).unwrap().data.join("rows").exists());
+
+    let node = Node::empty();
+    add_point(&node, Role::Shadow, "orders");
+    add_point(&node, Role::Standby, "orders");
+    assert_eq!(
+        std::fs::read_to_string(node.receive(OLD).unwrap().data.join("rows")).unwrap(),
+        "orders"
+    );
+}

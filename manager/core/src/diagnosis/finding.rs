@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use shoal_proto::object::Task;
 
-use crate::health::{DataFault, DataTrouble};
+use crate::health::{BackupTrouble, DataFault, DataTrouble};
 use crate::scheduler::Exclusion;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +55,7 @@ pub enum Kind {
     Starting,
     Port,
     DiskPressure,
+    Backup,
 }
 
 impl Kind {
@@ -62,6 +63,7 @@ impl Kind {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::DataLeft => "data-left",
+            Self::Backup => "backup",
             Self::VolumeMove => "volume-move",
             Self::Volume => "volume",
             Self::JobFailed => "job-failed",
@@ -148,6 +150,13 @@ impl Finding {
 
     pub(super) fn is_note(&self) -> bool {
         self.severity == Severity::Note
+    }
+}
+
+impl From<BackupTrouble> for Finding {
+    fn from(trouble: BackupTrouble) -> Self {
+        let advice = format!("remove the cause; the next step is `{}`", trouble.command);
+        Self::problem(Kind::Backup, trouble.message).advise(advice)
     }
 }
 

@@ -9,7 +9,7 @@ use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
-use crate::health::{self, Condition, DataTrouble};
+use crate::health::{self, BackupTrouble, Condition, DataTrouble};
 use crate::hosts::problems;
 use crate::restart::has_ended_by_itself;
 use crate::revision::beyond_previous;
@@ -42,6 +42,11 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
     let service = case.service;
     let mut findings = of_ports(case);
     findings.extend(DataTrouble::of_service(case.store, service).map(Finding::from));
+    findings.extend(
+        BackupTrouble::of_service(case.store, service)
+            .into_iter()
+            .map(Finding::from),
+    );
     findings.extend(
         case.store
             .volumes_of_service(&service.spec.name)

@@ -78,7 +78,13 @@ impl<'a> Touched<'a> {
                     self.populations.insert(attachment.node_id);
                 }
             }
-            Some(Object::Cluster(_) | Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))
+            Some(
+                Object::Cluster(_)
+                | Object::Tag(_)
+                | Object::KeptImage(_)
+                | Object::Stack(_)
+                | Object::Protection(_),
+            )
             | None => {}
         }
     }

@@ -82,6 +82,7 @@ impl<'a> DataTrouble<'a> {
             Reason::Apart(node) => move_command(store, wait.volume, node),
             Reason::Constraints => move_command(store, wait.volume, "NODE"),
             Reason::Ambiguous(_) | Reason::InDoubt => format!("shoal volume use {name} NODE"),
+            Reason::Unrestored => "shoal backup restore --all".to_owned(),
             _ => format!("shoal service why {service}"),
         };
 

@@ -3,7 +3,7 @@
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Availability;
 
-use super::{Condition, DataTrouble, Health};
+use super::{BackupTrouble, Condition, DataTrouble, Health};
 use crate::drain::awaited_volumes;
 use crate::hosts::{Problem, problems};
 use crate::store::Store;
@@ -40,7 +40,9 @@ impl NodeHealth {
             (NodeState::Unknown, None) => Condition::Joining.into(),
             (NodeState::Ready, None) => of_availability(store, node),
         };
-        let health = health.or_trouble(DataTrouble::of_node(store, node.id));
+        let health = health
+            .or_trouble(DataTrouble::of_node(store, node.id).map(DataTrouble::health))
+            .or_trouble(BackupTrouble::of_node(store, node).map(BackupTrouble::health));
         Self { health, problems }
     }
 }

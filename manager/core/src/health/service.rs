@@ -10,7 +10,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{Condition, DataTrouble, Health};
+use super::{BackupTrouble, Condition, DataTrouble, Health};
 use crate::job::Progress;
 use crate::restart::is_gone;
 use crate::slot::is_up_to_date;
@@ -76,9 +76,11 @@ impl<'a> ServiceHealth<'a> {
             .filter(|_| service.spec.mode.is_job());
         let waits = waiting.filter_map(|task| DataTrouble::of_task(store, task));
         let trouble = DataTrouble::of_service(store, service).chain(waits).next();
+        let unprotected = BackupTrouble::of_service(store, service).into_iter().next();
         Self {
             health: rate(service, tasks, recent_failures, error.unwrap_or_default())
-                .or_trouble(trouble),
+                .or_trouble(trouble.map(DataTrouble::health))
+                .or_trouble(unprotected.map(BackupTrouble::health)),
             tasks,
             recent_failures,
             error,

@@ -46,6 +46,7 @@ fn is_visible(object: &Object) -> bool {
         | Object::Attachment(_)
         | Object::Tag(_)
         | Object::KeptImage(_)
+        | Object::Protection(_)
         | Object::Volume(_)
         | Object::Stack(_) => false,
     }

@@ -7,7 +7,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
 use super::Progress;
-use super::calendar::Calendar;
+use crate::calendar::Calendar;
 
 /// Number of runs that a job remembers.
 const KEPT_RUNS: usize = 10;

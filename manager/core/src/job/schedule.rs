@@ -9,8 +9,8 @@ use shoal_proto::job::{Missed, Overlap, ScheduleStatus};
 use shoal_proto::object::Service;
 use shoal_proto::time::Timestamp;
 
-use super::calendar::Calendar;
 use super::run::begin;
+use crate::calendar::Calendar;
 
 /// A time counts as missed if no leader has seen it for this long. An election takes much less.
 const MISSED_AFTER_NANOS: i64 = 60 * 1_000_000_000;

@@ -5,7 +5,7 @@ use shoal_proto::extension::{REBALANCE, SCHEDULE, UPDATE_CANARY};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
-use super::calendar::Calendar;
+use crate::calendar::Calendar;
 
 /// Largest number of slots. The store keeps a task for each, and each check of the job reads them all.
 const MAX_COMPLETIONS: u64 = 10_000;

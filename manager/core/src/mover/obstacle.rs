@@ -210,6 +210,10 @@ pub(super) fn find_target(
         others.partition(|id| check_disk(store, group, *id).is_ok());
     let arrivals = arrivals(store, group);
     let tried = group.setback().map_or(&[][..], |failure| &failure.targets);
+    let mut favoured = favourites(store, group, &able, tried).into_iter();
+    if let Some(node) = favoured.find_map(|nodes| targets.choose(&arrivals, &nodes, &[]).ok()) {
+        return Ok(node);
+    }
     let found = targets.choose(&arrivals, &able, tried);
     // The obstacle of a node that would fit the tasks tells the user most.
     if found.is_err() {
@@ -219,4 +223,36 @@ pub(super) fn find_target(
         }
     }
     found
+}
+
+/// Returns the nodes to try before all others: the standbys, which need only the difference, and then any. A node with
+/// the volumes' backups is in neither list, because its loss would take both.
+fn favourites(
+    store: &Store,
+    group: &Group<'_>,
+    able: &[NodeId],
+    tried: &[NodeId],
+) -> Vec<Vec<NodeId>> {
+    let shelves = Vec::from_iter(
+        group
+            .volumes
+            .iter()
+            .flat_map(|volume| store.backup_nodes(volume)),
+    );
+    let apart = Vec::from_iter(
+        able.iter()
+            .copied()
+            .filter(|id| !shelves.contains(id) && !tried.contains(id)),
+    );
+    let standbys = group.volumes.iter().flat_map(|volume| &volume.standbys);
+    let mut lists = vec![Vec::from_iter(
+        standbys.map(|one| one.node).filter(|id| apart.contains(id)),
+    )];
+    lists.extend((!shelves.is_empty()).then_some(apart));
+    lists.retain(|nodes| !nodes.is_empty());
+    for nodes in &mut lists {
+        nodes.sort_unstable();
+        nodes.dedup();
+    }
+    lists
 }

@@ -27,7 +27,7 @@ impl Dirty {
             match (&event.before, &event.after) {
                 // Planners use only the settings of the cluster, not its tokens or removed nodes.
                 (Some(Object::Cluster(before)), Some(Object::Cluster(after)))
-                    if before.spec == after.spec => {}
+                    if before.spec == after.spec && before.recovery == after.recovery => {}
                 (_, Some(Object::Cluster(_))) => dirty.everything = true,
                 (before, Some(Object::Node(after))) => {
                     let before = before.as_ref().and_then(as_node);
@@ -71,7 +71,15 @@ impl Dirty {
                         }
                     }
                 }
-                (_, Some(Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))) => {}
+                (
+                    _,
+                    Some(
+                        Object::Tag(_)
+                        | Object::KeptImage(_)
+                        | Object::Stack(_)
+                        | Object::Protection(_),
+                    ),
+                ) => {}
                 (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
                 }
             }

@@ -1,5 +1,6 @@
 //! The cluster's knowledge of volumes. The tests write the disks of the nodes, and no volume moves.
 
+mod backups;
 mod decisions;
 mod placement;
 mod reports;

@@ -17,11 +17,12 @@ use shoal_proto::time::Timestamp;
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
 use super::{assign, explain, explain_to, needs_of, place_beside, wake_for_image};
+use crate::change::Change;
 use crate::draft::Draft;
 use crate::plan::Due;
 use crate::slot::predecessor;
 use crate::store::Store;
-use crate::volumes::{Reason, wait_for};
+use crate::volumes::{Reason, points, wait_for};
 
 /// Time for which a slot with the affinity `Preferred` waits for a node that is down. A reboot takes less.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(120);
@@ -72,7 +73,7 @@ impl Destination {
         })
     }
 
-    /// Returns the time from which the task may start elsewhere without its data; `None` if it never may.
+    /// Returns the time from which the task may start elsewhere without its current data; `None` if it never may.
     fn leaves_at(&self, draft: &Draft<'_>) -> Option<Timestamp> {
         match self
             .obstacle
@@ -85,7 +86,11 @@ impl Destination {
                 let waited = down.min(draft.tenure.unwrap_or(Duration::MAX));
                 Some(draft.now.after(LOST_NODE_WAIT.saturating_sub(waited)))
             }
-            Reason::Missing | Reason::InDoubt | Reason::Ambiguous(_) | Reason::Apart(_) => None,
+            Reason::Missing
+            | Reason::InDoubt
+            | Reason::Unrestored
+            | Reason::Ambiguous(_)
+            | Reason::Apart(_) => None,
         }
     }
 }
@@ -129,16 +134,25 @@ pub(super) fn claims(
         return true;
     };
 
-    let outlook = match home.leaves_at(draft) {
-        Some(at) if at <= draft.now => return false,
-        Some(at) => {
+    let is_lost = matches!(home.obstacle, Some(Reason::NodeDown | Reason::NodeRemoved));
+    let failover = is_lost
+        .then(|| failover(&draft.store, task, draft.now))
+        .flatten();
+    let outlook = match (home.leaves_at(draft), failover) {
+        (Some(at), None) if at <= draft.now => return false,
+        (Some(at), Some(changes)) if at <= draft.now => {
+            changes.into_iter().for_each(|change| draft.push(change));
+            return claims(draft, cluster, needs, task);
+        }
+        (Some(at), failover) => {
             draft.wake(Due::Placement, at);
+            let start = failover.map_or("elsewhere without its data", |_| "from a standby copy");
             format!(
-                "after {} s the task starts elsewhere without its data",
+                "after {} s the task starts {start}",
                 LOST_NODE_WAIT.as_secs()
             )
         }
-        None => home.cure,
+        (None, _) => home.cure,
     };
     explain_to(
         draft,
@@ -146,6 +160,13 @@ pub(super) fn claims(
         &format!("waiting for {}: {reason}; {outlook}", home.data),
     );
     true
+}
+
+/// Returns the changes that give a task its newest standby copy; `None` if there is none within reach.
+fn failover(store: &Store, task: &Task, now: Timestamp) -> Option<Vec<Change>> {
+    let group = points::together(store, store.ties(task).volumes.first()?);
+    let (at, node) = points::newest_standby(store, &group, None)?;
+    points::switch(store, &group, node, at, now).ok()
 }
 
 /// Fails with the reason if the node cannot take the task now.

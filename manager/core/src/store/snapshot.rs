@@ -260,6 +260,7 @@ impl Store {
         objects.extend(self.kept_images().cloned().map(Object::KeptImage));
         objects.extend(self.stacks().cloned().map(Object::Stack));
         objects.extend(self.volumes().cloned().map(Object::Volume));
+        objects.extend(self.protections().cloned().map(Object::Protection));
         objects
     }
 
@@ -536,6 +537,9 @@ impl Store {
             }
             Object::Tag(tag) => {
                 self.tags.insert(ImageNameId::of(&tag.name), tag);
+            }
+            Object::Protection(record) => {
+                self.protections.insert(record.id(), record);
             }
             Object::KeptImage(kept) => {
                 self.kept_images

@@ -35,10 +35,12 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
         substitute: None,
         moving: None,
         move_failure: None,
+        awaits_restore: false,
         ..volume.clone()
     };
     next.copies.retain(|other| other.node != copy.node);
     next.retired.take_if(|other| other.node == copy.node);
+    next.standbys.retain(|other| other.node != copy.node);
     next
 }
 
@@ -60,6 +62,12 @@ impl Store {
                 .is_some_and(|node| node.supports(Feature::Volumes))
     }
 
+    /// Returns whether the current copy of a volume is known to be whole, and its node answers.
+    pub fn has_current_copy(&self, volume: &Volume) -> bool {
+        let node = self.node(volume.node);
+        volume.is_confirmed() && node.is_some_and(|node| node.status.is_responsive())
+    }
+
     /// Returns whether a volume can come to a node. It replaces a namesake that the node has never reported.
     pub(crate) fn has_place_for(&self, name: &str, node: NodeId) -> bool {
         self.volume_at(name, node)
@@ -68,7 +76,7 @@ impl Store {
 
     pub(super) fn put_volume(&mut self, now: Timestamp, volume: &Volume) -> Result<(), ApplyError> {
         let namesake = self.volume_at(&volume.name, volume.node);
-        let replaces = matches!(volume.origin, Origin::Copy { .. })
+        let replaces = matches!(volume.origin, Origin::Copy { .. } | Origin::Point { .. })
             && self.has_place_for(&volume.name, volume.node);
         if !replaces && namesake.is_some_and(|other| other.id != volume.id) {
             return Err(ApplyError::NameTaken {
@@ -128,6 +136,7 @@ impl Store {
         };
         volume.storage != Storage::Shared && volume.users.iter().any(awaits)
             || !volume.copies.is_empty()
+            || volume.awaits_restore
     }
 
     /// Returns whether the volume existed.
@@ -144,6 +153,7 @@ impl Store {
         {
             volume.copies.retain(|copy| copy.node != node);
             volume.retired.take_if(|copy| copy.node == node);
+            volume.standbys.retain(|copy| copy.node != node);
             let heirs = Vec::from_iter(
                 volume
                     .copies

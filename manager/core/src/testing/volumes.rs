@@ -122,7 +122,7 @@ impl Disks {
                 CopyState::Open
             }
             Duty::Send(transfer) if !transfer.is_last_pass => CopyState::Open,
-            Duty::Send(_) | Duty::Close => CopyState::Closed,
+            Duty::Send(_) | Duty::Close | Duty::SetAside => CopyState::Closed,
             Duty::Retire => CopyState::Retired,
             Duty::Hold { .. } | Duty::Receive(_) | Duty::Keep => copy.state,
         };

@@ -55,6 +55,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
 
     super::level::service_level(spec, own, store)?;
     job::validate(spec)?;
+    super::backups::check(spec, own, store)?;
     task(spec, store)?;
     super::host::check(spec, store)?;
     if own.is_none_or(|own| own.spec.task != spec.task) {

@@ -172,12 +172,14 @@ pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure
     }
     next.users.clear();
     next.standing = Standing::Forgotten;
+    next.awaits_restore = false;
+    next.standbys.clear();
     next.move_failure = None;
     changes.push(Change::update(next));
     Ok(changes)
 }
 
-fn check_at_rest(volume: &Volume) -> Result<(), Failure> {
+pub(super) fn check_at_rest(volume: &Volume) -> Result<(), Failure> {
     let name = &volume.name;
     match volume.moving {
         None => Ok(()),
@@ -187,7 +189,7 @@ fn check_at_rest(volume: &Volume) -> Result<(), Failure> {
     }
 }
 
-fn stop(task: &Task) -> Change {
+pub(super) fn stop(task: &Task) -> Change {
     let patch = TaskPatch {
         desired_state: Some(TaskState::Shutdown),
         standby: Some(Standby::GiveUp),

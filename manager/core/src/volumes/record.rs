@@ -23,7 +23,10 @@ pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<Vol
         Some(moving) => Duty::Receive(transfer(store, moving, volume.node)),
         None if volume.node == node => duty_of_holder(store, volume),
         None if last_resort(store, volume).is_some_and(|copy| copy.node == node) => Duty::Keep,
-        None => duty_of_other(volume, node)?,
+        None => duty_of_other(volume, node).or_else(|| {
+            let mut standbys = volume.standbys.iter();
+            standbys.any(|one| one.node == node).then_some(Duty::Keep)
+        })?,
     };
     Some(VolumeRecord {
         name: volume.name.clone(),
@@ -56,6 +59,7 @@ fn duty_of_other(volume: &Volume, node: NodeId) -> Option<Duty> {
             is_needed: true,
         },
         _ if copy.is_source && volume.is_confirmed() => Duty::Retire,
+        epoch if epoch < volume.replaced_in && volume.is_confirmed() => Duty::SetAside,
         _ => Duty::Close,
     })
 }

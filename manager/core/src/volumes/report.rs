@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, Standing, Volume};
+use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Origin, Outcome, VolumeReport};
 
 use crate::change::{Change, Expect, ObjectKey};
@@ -172,6 +173,17 @@ impl<'a> Disk<'a> {
         self.hidden.get(&volume.id).map_or(&[], Vec::as_slice)
     }
 
+    fn points_of(&self, volume: &Volume) -> Vec<Timestamp> {
+        let points = self
+            .hidden_of(volume)
+            .iter()
+            .filter_map(|(_, state)| match state {
+                CopyState::Standby { at } => Some(*at),
+                _ => None,
+            });
+        BTreeSet::from_iter(points.take(2)).into_iter().collect()
+    }
+
     fn retired_of(&self, volume: &Volume) -> Option<OtherCopy> {
         let mut hidden = self.hidden_of(volume).iter();
         let (epoch, _) =
@@ -222,6 +234,7 @@ impl<'a> Disk<'a> {
             origin: Origin::Copy { epoch },
             storage: copy.storage,
             is_missing: false,
+            awaits_restore: false,
             substitute: None,
             ..next
         })
@@ -238,6 +251,19 @@ impl<'a> Disk<'a> {
         }
 
         let namesake = self.visible.get(&*volume.name).map(|copy| copy.mark);
+        if let Origin::Point { at } = volume.origin {
+            let has_point = hidden
+                .iter()
+                .any(|(_, state)| state.point_for(at).is_some());
+            let substitute = self
+                .copy_of(&volume)
+                .map(|(_, epoch)| Origin::Copy { epoch });
+            return (has_point || self.store.is_awaited(&volume)).then_some(Volume {
+                is_missing: !has_point,
+                substitute: substitute.filter(|_| !has_point),
+                ..volume
+            });
+        }
         let Origin::Copy { epoch: expected } = volume.origin else {
             let is_new = volume.origin == Origin::New;
             if !is_new && namesake.is_none() && self.store.is_awaited(&volume) {
@@ -280,6 +306,10 @@ impl<'a> Disk<'a> {
         let elsewhere = volume.retired.filter(|copy| copy.node != self.node);
         let retired = self.retired_of(&volume).into_iter().chain(elsewhere);
         volume.retired = retired.max_by_key(|copy| copy.epoch);
+        let points = self.points_of(&volume);
+        if let Some(standby) = volume.standbys.iter_mut().find(|one| one.node == self.node) {
+            standby.points = points;
+        }
 
         let Some((_, epoch)) = self.copy_of(&volume) else {
             volume.copies.retain(|copy| copy.node != self.node);

@@ -34,7 +34,8 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
         return (State::LeftBehind, format!("{fact}: {cure}"));
     }
 
-    match Reason::of_absence(store, volume.node).or(Reason::of_copy(volume)) {
+    let absence = Reason::of_absence(store, volume.node).filter(|_| !volume.awaits_restore);
+    match absence.or(Reason::of_copy(volume)) {
         _ if volume.standing == Standing::Forgotten => (State::Unused, String::new()),
         Some(reason) => explained(State::Unavailable, reason),
         None => match ambiguity(store, volume) {

@@ -25,6 +25,7 @@ pub enum Reason {
     Constraints,
     Missing,
     InDoubt,
+    Unrestored,
     /// The names of the nodes that have namesakes.
     Ambiguous(Vec<String>),
     /// The name of the node that has another volume of the task.
@@ -43,6 +44,7 @@ impl fmt::Display for Reason {
             Self::Constraints => f.write_str("the node does not match the constraints"),
             Self::Missing => f.write_str("the volume is missing on the node"),
             Self::InDoubt => f.write_str("another node may have a newer copy"),
+            Self::Unrestored => f.write_str("the cluster was restored without it"),
             Self::Apart(node) => write!(f, "another volume of the task is on {node}"),
             Self::Ambiguous(nodes) => {
                 let named = nodes[..nodes.len().min(NAMED_NODES)].join(", ");
@@ -83,6 +85,7 @@ impl Reason {
     pub(crate) fn of_copy(volume: &Volume) -> Option<Self> {
         match volume.standing {
             Standing::InDoubt => Some(Self::InDoubt),
+            _ if volume.awaits_restore => Some(Self::Unrestored),
             _ => volume.is_missing.then_some(Self::Missing),
         }
     }
@@ -99,6 +102,7 @@ impl Reason {
                 return format!("choose one with `shoal volume use {name} NODE`");
             }
             (Self::Apart(node), _) => format!("run `shoal volume move {name} {node}`"),
+            (Self::Unrestored, _) => "run `shoal backup restore --all`".to_owned(),
             (Self::NodeDrained, _) => "make the node active".to_owned(),
             (Self::Constraints, _) => "change the constraints".to_owned(),
             (_, Some(node)) => {
@@ -116,8 +120,50 @@ impl Reason {
             };
             format!(", {removal}return to the older data on {node} with `shoal volume use {name} {node}`")
         });
-        format!("{first}{older}, or give up the data with `shoal volume forget {name} {node_name}`")
+        let spare = match self {
+            Self::NodeRemoved | Self::NodeDown | Self::Missing => spare_copy(store, volume),
+            _ => String::new(),
+        };
+        format!(
+            "{first}{spare}{older}, or give up the data with `shoal volume forget {name} {node_name}`"
+        )
     }
+}
+
+/// Returns the cures by a standby copy and by a backup, each after a comma.
+fn spare_copy(store: &Store, volume: &Volume) -> String {
+    let name = &volume.name;
+    let mut cures = Vec::new();
+    if let Some(at) = volume.standbys.iter().flat_map(|one| &one.points).max() {
+        let at = at.whole_seconds();
+        cures.push(format!(
+            ", go on from the standby copy of {at} with `shoal volume promote {name}`"
+        ));
+    }
+    if store
+        .slots_of_volume(volume)
+        .any(|(service, _)| service.spec.backup.target.is_some())
+    {
+        cures.push(format!(
+            ", go on from a backup with `shoal backup restore {name}`"
+        ));
+    }
+    cures.concat()
+}
+
+/// Returns the reason why no task of a service may start before a restore.
+pub(crate) fn awaited_restore(store: &Store, task: &Task) -> Option<String> {
+    store.cluster()?.recovery.as_ref()?;
+    let mounts = task.spec.container.named_volumes();
+    let named = mounts.flat_map(|mount| store.volumes_named(&mount.source));
+    let mut volumes = store.volumes_of_service(&task.service_name).chain(named);
+    let volume = volumes.find(|volume| volume.awaits_restore)?;
+    let reason = Reason::Unrestored;
+    Some(format!(
+        "waiting for the volume {}: {reason}; {}",
+        volume.name,
+        reason.cure(store, volume)
+    ))
 }
 
 /// Returns the retired copy of a volume whose current copy may be lost.
@@ -154,7 +200,7 @@ pub(crate) fn wait_for<'a>(store: &Store, task: &Task, ties: &Ties<'a>) -> Optio
     ties.volumes.iter().find_map(|volume| {
         let apart = (volume.node != first.node).then(|| Reason::Apart(first.node_name.to_string()));
         // No affinity may leave while a newer copy is in reach.
-        let doubt = Reason::of_copy(volume).filter(|reason| *reason == Reason::InDoubt);
+        let doubt = Reason::of_copy(volume).filter(|reason| *reason != Reason::Missing);
         let reason = doubt
             .or(apart)
             .or(Reason::of_node(store, volume.node, task))

@@ -160,6 +160,13 @@ impl VolumeDisk for SimulatedVolumes {
         self.change(copy, copy.mark, CopyState::Retired).await
     }
 
+    async fn set_aside(&self, copy: &CopyReport) -> Result<(), Failure> {
+        panic!(
+            "volume {} is set aside, although no run restores or promotes one",
+            copy.name
+        )
+    }
+
     async fn drop_tombstone(&self, copy: &CopyReport) -> Result<(), Failure> {
         self.containers
             .volumes()

@@ -6,6 +6,7 @@
 //! The default is to run all benchmarks.
 
 mod agents;
+mod backups;
 mod builds;
 mod chart;
 mod compose;
@@ -32,7 +33,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 24] = [
+const GROUPS: [Group; 25] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -57,6 +58,7 @@ const GROUPS: [Group; 24] = [
     ("scan", scan::measure),
     ("volumes-files", volumes::files),
     ("volumes-database", volumes::database),
+    ("backups", backups::changes),
 ];
 
 /// The benchmarks whose comparisons the chart shows.

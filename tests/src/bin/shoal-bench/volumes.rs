@@ -22,7 +22,7 @@ const SETS: [(&str, u32, u64); 3] = [
 ];
 
 /// Every pass reads the files that are younger than a minute. Most files of a real volume are older.
-const AGE: Duration = Duration::from_secs(62);
+pub(crate) const AGE: Duration = Duration::from_secs(62);
 
 /// Runs the unpacked sshd of `$1` with the keys in `$2` on the address `$3`. Its user and its folders exist
 /// only in its own mount namespace.
@@ -45,12 +45,12 @@ pub(crate) fn files() -> anyhow::Result<()> {
     let (sshd, ssh) = start_sshd(&lab, &scratch, &address)?;
     for (name, count, bytes) in SETS {
         lab.ok("w1", &format!("volume create {name}"))?;
-        fill(Path::new(&folder(&lab, "w1", name)?), count, bytes)?;
+        fill(Path::new(&lab.volume_folder("w1", name)?), count, bytes)?;
     }
     pause(AGE);
 
     for (name, ..) in SETS {
-        let source = folder(&lab, "w1", name)?;
+        let source = lab.volume_folder("w1", name)?;
         let copy = format!("{scratch}/{name}/");
         let script = format!(
             "rsync -aHAXS --numeric-ids -e '{ssh}' --rsync-path 'f() {{ rsync \"$@\" && sync -f {copy}; }}; f' \
@@ -69,7 +69,7 @@ pub(crate) fn files() -> anyhow::Result<()> {
             peer / ours
         );
 
-        let moved = folder(&lab, "m1", name)?;
+        let moved = lab.volume_folder("m1", name)?;
         let differences = run(
             "rsync",
             &["-naHAXci", "--numeric-ids", "--delete", &copy, &moved],
@@ -122,14 +122,7 @@ fn move_volume(lab: &Lab, name: &str) -> anyhow::Result<f64> {
     Ok(took)
 }
 
-fn folder(lab: &Lab, host: &str, volume: &str) -> anyhow::Result<String> {
-    lab.ok(
-        host,
-        &format!("volume inspect -f {{{{.Mountpoint}}}}/ {volume}"),
-    )
-}
-
-fn fill(root: &Path, count: u32, bytes: u64) -> anyhow::Result<()> {
+pub(crate) fn fill(root: &Path, count: u32, bytes: u64) -> anyhow::Result<()> {
     let noise = File::open("/dev/urandom")?;
     for number in 0..count {
         let folder = root.join((number / 200).to_string());

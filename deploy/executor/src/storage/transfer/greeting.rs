@@ -31,6 +31,9 @@ pub(crate) struct Request {
     pub(super) mark: Mark,
     pub(super) attempt: u64,
     pub(super) is_last_pass: bool,
+    /// Whether `attempt` is the ticket of an offered point.
+    #[serde(default)]
+    pub(super) is_point: bool,
     /// `None` without `userns-remap`.
     pub(super) id_map: Option<IdMap>,
 }
@@ -41,6 +44,21 @@ pub(super) enum Answer {
     Wait,
     Refused(Failure),
     Ready(Description),
+}
+
+/// Sends the request, and waits until the source is ready.
+pub(super) async fn ask(
+    stream: &mut impl Stream,
+    request: &Request,
+) -> Result<Description, Failure> {
+    write(stream, request).await?;
+    loop {
+        match read(stream).await? {
+            Answer::Wait => {}
+            Answer::Refused(refusal) => return Err(refusal),
+            Answer::Ready(description) => return Ok(description),
+        }
+    }
 }
 
 pub(super) async fn write(

@@ -1,16 +1,22 @@
 //! The target's part of a pass.
 
+use std::time::Duration;
+
 use shoal_agent::volumes::Pass;
 use shoal_copier::{Control, Target};
 use shoal_engine::volume::{Description, Progress, VolumeStore};
 use shoal_proto::error::Failure;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::greeting::{self, Answer, FORMAT, Request};
+use super::greeting::{self, FORMAT, Request};
 use super::{Stream, Transfers, failure, kind_of_pass, unless_cancelled};
 
+/// A volume that was quiet for a minute has hardly changed during a pass of this length.
+const SHORT_PASS: Duration = Duration::from_secs(60);
+
 impl Transfers {
-    /// Loads one pass into the hidden copy, and returns the number of bytes loaded.
+    /// Loads one pass into the hidden copy, and returns the number of bytes that a further pass may find again.
     pub(crate) async fn receive(
         &self,
         mut stream: impl Stream,
@@ -35,16 +41,10 @@ impl Transfers {
             mark: pass.mark,
             attempt: pass.transfer.attempt,
             is_last_pass: pass.transfer.is_last_pass,
+            is_point: false,
             id_map: self.id_map.clone(),
         };
-        greeting::write(stream, &request).await?;
-        loop {
-            match greeting::read(stream).await? {
-                Answer::Wait => {}
-                Answer::Refused(refusal) => return Err(refusal),
-                Answer::Ready(description) => return Ok(description),
-            }
-        }
+        greeting::ask(stream, &request).await
     }
 }
 
@@ -74,10 +74,12 @@ async fn copy(
         pass: kind_of_pass(pass.transfer.is_last_pass),
     };
 
+    let begin = Instant::now();
     let received = shoal_copier::receive(stream, target, &control).await;
     let summary = received.map_err(failure)?;
     if pass.transfer.is_last_pass {
         incoming.verified(pass.transfer.attempt)?;
     }
-    Ok(summary.sent_bytes)
+    let has_caught_up = summary.is_quiet && begin.elapsed() < SHORT_PASS;
+    Ok(if has_caught_up { 0 } else { summary.sent_bytes })
 }

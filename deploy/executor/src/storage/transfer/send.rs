@@ -1,12 +1,14 @@
 //! The source's part of a pass.
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::SystemTime;
 
 use futures::StreamExt;
-use shoal_copier::{Control, Error, Source};
+use shoal_copier::{Control, Error, Pass, Source};
 use shoal_engine::volume::Outgoing;
 use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
 use tokio::sync::{SemaphorePermit, watch};
 
 use super::greeting::{self, Answer, FORMAT, Request, SILENCE};
@@ -50,12 +52,17 @@ impl Transfers {
     pub(crate) async fn send<F>(
         &self,
         mut stream: impl Stream,
+        peer: NodeId,
         ask: impl FnOnce(Request) -> F,
     ) -> Result<(), Failure>
     where
         F: Future<Output = Result<Order, Failure>>,
     {
         let request: Request = greeting::read(&mut stream).await?;
+        if request.is_point {
+            return self.send_point(stream, peer, &request).await;
+        }
+
         let mut admission = pin!(self.admit(&request, ask(request.clone())));
         let (order, turn, outgoing) = loop {
             match tokio::time::timeout(SILENCE / 4, &mut admission).await {
@@ -71,7 +78,14 @@ impl Transfers {
 
         let control = Control::default();
         control.limit(turn.part_of(order.limit));
-        let pass = copy(stream, outgoing, request.is_last_pass, control.clone());
+        let kind = kind_of_pass(request.is_last_pass);
+        let pass = copy(
+            stream,
+            outgoing.data.clone(),
+            outgoing,
+            kind,
+            control.clone(),
+        );
         self.run(pass, &control, turn.steer(&control, order)).await
     }
 
@@ -80,19 +94,9 @@ impl Transfers {
         request: &Request,
         order: impl Future<Output = Result<Order, Failure>>,
     ) -> Result<(Order, Turn<'_>, Outgoing), Failure> {
-        if request.format > FORMAT {
-            return Err(Failure::conflict(
-                "the source runs an older release than the target: upgrade it",
-            ));
-        }
+        check_format(request)?;
         let mut order = order.await?;
-        if request.id_map != self.id_map {
-            return Err(Failure::conflict(format!(
-                "the files of volume {} would get wrong owners, because the target has another id map: give both \
-                 nodes the same userns-remap and subordinate ids, or choose another node",
-                order.name
-            )));
-        }
+        self.check_id_map(request, &format!("volume {}", order.name))?;
 
         let name = order.name.clone();
         let Request {
@@ -108,6 +112,16 @@ impl Transfers {
             () = order.ended() => Err(failure(Error::Cancelled)),
             turn = self.turn(is_last_pass) => Ok((order, turn?, outgoing)),
         }
+    }
+
+    pub(super) fn check_id_map(&self, request: &Request, data: &str) -> Result<(), Failure> {
+        if request.id_map != self.id_map {
+            return Err(Failure::conflict(format!(
+                "the files of {data} would get wrong owners, because the target has another id map: give both \
+                 nodes the same userns-remap and subordinate ids, or choose another node"
+            )));
+        }
+        Ok(())
     }
 
     pub(super) async fn turn(&self, is_last_pass: bool) -> Result<Turn<'_>, Failure> {
@@ -127,19 +141,30 @@ impl Transfers {
     }
 }
 
+pub(super) fn check_format(request: &Request) -> Result<(), Failure> {
+    if request.format > FORMAT {
+        return Err(Failure::conflict(
+            "the source runs an older release than the target: upgrade it",
+        ));
+    }
+    Ok(())
+}
+
+/// `_guard` keeps the folder in place.
 #[expect(
     clippy::disallowed_methods,
     reason = "the copier compares the time with the kernel's stamps on files"
 )]
-async fn copy(
+pub(super) async fn copy(
     stream: impl Stream,
-    outgoing: Outgoing,
-    is_last_pass: bool,
+    folder: PathBuf,
+    _guard: impl Send,
+    pass: Pass,
     control: Control,
 ) -> Result<(), Failure> {
     let source = Source {
-        folder: outgoing.data.clone(),
-        pass: kind_of_pass(is_last_pass),
+        folder,
+        pass,
         now: SystemTime::now(),
     };
     shoal_copier::send(stream, source, &control)

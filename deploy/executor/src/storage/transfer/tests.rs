@@ -36,7 +36,7 @@ fn node(root: PathBuf, seconds: i64) -> Arc<Transfers> {
         plugin_folders: Vec::new(),
         owner: (0, 0),
     });
-    Transfers::new(store.unwrap(), None, TaskTracker::new())
+    Transfers::new(store.unwrap(), None, None, TaskTracker::new())
 }
 
 fn pass(is_last_pass: bool) -> Pass {
@@ -95,7 +95,7 @@ impl Move {
 
     async fn run(&self, pass: Pass, order: Result<Order, Failure>) -> Result<u64, Failure> {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let sending = self.source.send(far, |_| ready(order));
+        let sending = self.source.send(far, NodeId::default(), |_| ready(order));
         tokio::join!(self.target.receive(near, &pass, &self.cancel), sending).0
     }
 

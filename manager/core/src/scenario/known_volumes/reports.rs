@@ -25,6 +25,7 @@ impl Site {
             },
             replaces: None,
             displaced: BTreeMap::new(),
+            is_new_site: false,
         };
         let store = &self.world.store;
         let changes = recovery::plan(store, &survivor, store.version() + 1, self.world.now);

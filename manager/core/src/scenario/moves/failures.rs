@@ -98,6 +98,7 @@ fn a_cluster_that_is_recovered_during_the_last_pass_asks_the_user() {
     cluster.recovery = Some(Recovery {
         version: site.world.store.version() + 1,
         former_managers: BTreeMap::new(),
+        is_unconfirmed: false,
     });
     site.world.apply(&[Change::update(cluster)]);
     site.world.fail_over();

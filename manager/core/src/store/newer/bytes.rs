@@ -5,6 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::backup::{
+    BackupSpec, Chore, Hidden, Location, Protection, Retention, Runs, Target,
+};
 use shoal_proto::cause::Cause;
 use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
@@ -37,7 +40,11 @@ fn cluster() -> Object {
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
     cluster.spec.image_policy.enforcement = shoal_proto::spec::Enforcement::Refuse;
-    cluster.recovery = Some(Recovery::default());
+    cluster.recovery = Some(Recovery {
+        is_unconfirmed: true,
+        ..Recovery::default()
+    });
+    cluster.backup_targets.insert("shelf".into(), target());
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
@@ -93,6 +100,15 @@ fn service() -> Object {
     service.spec.schedule.cron = Some("@daily".into());
     service.job.runs.push(Run::default());
     service.spec.canaries = Some(1);
+    service.spec.backup = BackupSpec {
+        target: Some("shelf".into()),
+        schedule: Some("@daily".into()),
+        keep: Some(Retention::default()),
+        command: Some("dump".into()),
+        pause: Some(Duration::from_secs(1)),
+        copies: 1,
+        copy_period: Some(Duration::from_secs(10)),
+    };
     service.spec.rebalances = true;
     service.revision = Some(Revision::default());
     service.proven = Some(Arc::default());
@@ -166,6 +182,30 @@ fn stack() -> Object {
     stack.into()
 }
 
+fn target() -> Target {
+    Target {
+        location: Location::Folder {
+            path: "/shelf".into(),
+            node: None,
+        },
+        restic: Arc::default(),
+        password: Hidden::new("a"),
+        node_password: Hidden::new("b"),
+        node_key: None,
+        schedule: "@daily".into(),
+        time_zone: None,
+        keep: Retention::default(),
+        has_state: true,
+    }
+}
+
+fn protection() -> Object {
+    let mut record = Protection::default();
+    let part = record.parts.entry("1".into()).or_default();
+    part.runs.insert(Chore::Backup, Runs::default());
+    record.into()
+}
+
 fn volume() -> Object {
     let mut volume = Volume::default();
     volume.set_usage(&"db".into(), 1, Some(Usage::Vacated(2)));
@@ -173,6 +213,10 @@ fn volume() -> Object {
         node: volume.node,
         epoch: 1,
         is_source: true,
+    });
+    volume.standbys.push(shoal_proto::object::StandbyCopy {
+        node: volume.node,
+        points: vec![Timestamp(1)],
     });
     volume.into()
 }
@@ -197,6 +241,9 @@ fn encoded(level: u32) -> String {
     }
     if Feature::Volumes.is_in(level) {
         objects.push(volume());
+    }
+    if Feature::Backups.is_in(level) {
+        objects.push(protection());
     }
 
     let mut lines = String::new();

@@ -59,7 +59,7 @@ impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
             // Requests for these objects are refused below their level.
-            Self::Tag(_) | Self::KeptImage(_) | Self::Volume(_) => {}
+            Self::Tag(_) | Self::KeptImage(_) | Self::Volume(_) | Self::Protection(_) => {}
             Self::Stack(stack) => {
                 super::specs_of(Arc::make_mut(stack)).for_each(|spec| spec.restrict(level))
             }
@@ -78,6 +78,12 @@ impl Restrict for Cluster {
         self.spec.reset_extensions_above(level);
         if !Feature::Volumes.is_in(level) {
             self.first_level = 0;
+        }
+        if !Feature::Backups.is_in(level) {
+            self.backup_targets.clear();
+            if let Some(recovery) = &mut self.recovery {
+                recovery.is_unconfirmed = false;
+            }
         }
         if !Feature::RootRotation.is_in(level) {
             self.root_ca.external_cas.clear();

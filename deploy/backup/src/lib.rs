@@ -1,0 +1,33 @@
+//! A node's part in backups, standby copies and restores. A manager sends an [`Order`], and the [`Worker`] carries it out.
+//!
+//! ```text
+//!  volumes --freeze--> shadow --restic--> target --restic--> restored copy
+//!                        |
+//!                        +--other node--> shadow --> standby copy, or restic
+//! ```
+//!
+//! ## Design notes
+//! - Only the local copy into the shadow happens while tasks are frozen, so no task waits for the network.
+//! - An order lasts as long as its request. The node keeps no state of it, and a new leader simply orders again.
+//! - An order that makes a copy then offers it, until its request ends. Further orders name the offer by its ticket.
+
+mod files;
+mod folder;
+mod job;
+mod offer;
+mod order;
+mod point;
+mod repository;
+mod restic;
+mod restore;
+mod standby;
+mod worker;
+
+pub use files::{IMAGES_FOLDER, STATE_FILE, archive_of, digest_of};
+pub use job::{Membership, copy_failure};
+pub use offer::{Offer, Offered};
+pub use order::{
+    Event, Item, KeyFiles, Order, Outcome, Peer, Point, Progress, Repository, Restore, Saved,
+    Source, Ticket, WriteState,
+};
+pub use worker::Worker;

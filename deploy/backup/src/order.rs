@@ -1,0 +1,207 @@
+//! The messages between a manager and the worker of a node. They travel as JSON.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::File;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use shoal_engine::volume::Description;
+use shoal_proto::backup::{Hidden, Location};
+use shoal_proto::error::Failure;
+use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::time::Timestamp;
+use shoal_proto::volume::{Mark, NeededImage};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Order {
+    /// Makes a consistent point, and offers it.
+    Point {
+        source: Source,
+        items: Vec<Item>,
+        ticket: Ticket,
+        /// The manager's time, so that the points of all nodes compare.
+        now: Timestamp,
+    },
+    /// Updates the standby copies from a point of another node.
+    Standby(Point),
+    Save {
+        repository: Repository,
+        point: Point,
+        /// Restic's name for the origin. It compares the data with the last backup of this host.
+        host: String,
+        tags: Vec<String>,
+    },
+    /// Restores and verifies volumes, and offers them.
+    Restore(Restore),
+    /// Takes restored volumes from the node that has the target's folder.
+    TakeRestored(Point),
+    /// Opens or creates the repository with the user's password, and adds this one for the nodes.
+    Prepare {
+        repository: Repository,
+        node_password: Hidden,
+    },
+    /// Adds the missing ones of these files to a folder, and returns its `config` and its keys.
+    Keys {
+        path: String,
+        files: KeyFiles,
+    },
+    /// Fails soon if the repository does not answer.
+    Open(Repository),
+    /// Writes or reads the file by which nodes prove that they share a folder.
+    Mark {
+        path: String,
+        token: String,
+        writes: bool,
+    },
+    List(Repository),
+    Check {
+        repository: Repository,
+        reads_data: bool,
+    },
+    Forget {
+        repository: Repository,
+        snapshots: Vec<String>,
+    },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Restore {
+    pub repository: Repository,
+    pub snapshot: String,
+    /// Each with its name in the backup.
+    pub items: Vec<(String, Item)>,
+    pub at: Timestamp,
+    pub ticket: Ticket,
+    /// Whether the copies stay after the offer, to become the current ones.
+    pub stays: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Source {
+    Volumes {
+        pause_limit: Duration,
+    },
+    /// The only item gets the output of a shell command.
+    Output {
+        task: TaskId,
+        command: String,
+    },
+    /// The only item gets the cluster's state. Only the manager's own node takes this order.
+    #[serde(skip)]
+    State {
+        write: WriteState,
+        images: Vec<String>,
+    },
+}
+
+/// The contents of `config` and of the files in `keys`, by their paths in a repository.
+pub type KeyFiles = BTreeMap<String, Vec<u8>>;
+
+/// Also gets the digests of the images' archives.
+type Write = dyn Fn(&File, BTreeMap<String, String>) -> std::io::Result<()> + Send + Sync;
+
+#[derive(Clone)]
+pub struct WriteState(pub Arc<Write>);
+
+impl fmt::Debug for WriteState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WriteState")
+    }
+}
+
+/// A volume, or a folder that is saved like one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Item {
+    pub name: String,
+    pub mark: Mark,
+    pub description: Description,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Ticket {
+    pub number: u64,
+    /// The other nodes that may read the offer.
+    pub readers: Vec<NodeId>,
+    /// `None` if there is no limit.
+    pub bytes_per_second: Option<u64>,
+}
+
+/// Names an offer.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Point {
+    pub ticket: u64,
+    /// `None` if the node that gets the order has the offer.
+    pub peer: Option<Peer>,
+    pub items: Vec<Item>,
+    pub at: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Peer {
+    pub node: NodeId,
+    /// `None` until the node has reported it.
+    pub addr: Option<IpAddr>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Repository {
+    pub location: Location,
+    pub image: NeededImage,
+    pub password: Hidden,
+    /// Id of the password's key, which spares restic the tries of the other keys.
+    pub key: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Event {
+    /// Comes twice a second, also after the end, as a sign of life.
+    Progress(Progress),
+    End {
+        result: Result<Outcome, Failure>,
+        /// Time for which tasks were frozen.
+        pause: Duration,
+    },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub step: String,
+    pub done_bytes: u64,
+    /// 0 if it is unknown.
+    pub total_bytes: u64,
+}
+
+/// Each order fills the fields that it has a result for.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Outcome {
+    pub point: Option<Point>,
+    /// Size of the data.
+    pub bytes: u64,
+    /// Bytes that have crossed the network, or that the target has gained.
+    pub sent_bytes: u64,
+    /// Id of the new snapshot or key.
+    pub id: String,
+    pub snapshots: Vec<Saved>,
+    pub files: KeyFiles,
+    /// The parts that a point lacks, each as a message.
+    pub gaps: Vec<String>,
+}
+
+/// A snapshot, as restic lists it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Saved {
+    pub id: String,
+    pub time: String,
+    pub tags: Vec<String>,
+    pub summary: SavedSummary,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedSummary {
+    pub total_bytes_processed: u64,
+}

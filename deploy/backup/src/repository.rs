@@ -1,0 +1,254 @@
+//! The commands of restic behind the orders.
+//!
+//! ## Design notes
+//! Commands that only read take no lock. So a rehearsal changes nothing, and the lock of a killed run never holds up a
+//! restore.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Deserialize;
+use shoal_proto::backup::{Hidden, Location};
+use shoal_proto::error::Failure;
+use shoal_proto::time::Timestamp;
+
+use crate::folder::make_folder;
+use crate::job::Job;
+use crate::order::{Outcome, Repository, Saved};
+use crate::restic::{self, Call, DATA, Exit, LOCKED, NEW_PASSWORD};
+
+/// Earlier versions fill holes, and have no exit codes for the cases that need a cure.
+const OLDEST_VERSION: (u32, u32) = (0, 18);
+/// Time limit for a small question.
+const ANSWER: Duration = Duration::from_secs(30);
+const LISTING: Duration = Duration::from_mins(5);
+const INCOMPLETE: i64 = 3;
+/// Number of snapshots on one command line.
+const BATCH: usize = 1000;
+
+pub(crate) struct Restic<'a> {
+    job: &'a Job,
+    repository: &'a Repository,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Summary {
+    message_type: String,
+    snapshot_id: String,
+    total_bytes_processed: u64,
+    data_added_packed: u64,
+}
+
+impl<'a> Restic<'a> {
+    pub(crate) async fn new(job: &'a Job, repository: &'a Repository) -> Result<Self, Failure> {
+        job.obtain(&repository.image).await?;
+        Ok(Self { job, repository })
+    }
+
+    async fn run(&self, call: &Call<'_>) -> Result<Exit, Failure> {
+        restic::run(self.job, self.repository, call).await
+    }
+
+    async fn output(&self, call: &Call<'_>) -> Result<String, Failure> {
+        self.run(call).await?.success(self.repository)
+    }
+
+    /// Removes the locks that killed runs have left half an hour ago, and waits for the others.
+    async fn run_locked(&self, mut call: Call<'_>, patience: &str) -> Result<Exit, Failure> {
+        let exit = self.run(&call).await?;
+        if exit.code != LOCKED {
+            return Ok(exit);
+        }
+        self.output(&Call::of("unlock")).await?;
+        call.arguments.insert(0, format!("--retry-lock={patience}"));
+        self.run(&call).await
+    }
+
+    /// Returns the id of the new key.
+    pub(crate) async fn prepare(&self, node_password: &Hidden) -> Result<String, Failure> {
+        if let Location::Folder { path, .. } = &self.repository.location {
+            make_folder(path).await?;
+        }
+        let limited = |words| Call {
+            limit: Some(ANSWER),
+            ..Call::of(words)
+        };
+
+        self.job.begin("opening the repository");
+        check_version(
+            &self.output(&limited("version")).await?,
+            &self.repository.image.name,
+        )?;
+        // Only `init` copes with a missing bucket, and it refuses to replace a repository.
+        let created = self.run(&limited("init")).await?;
+        if created.code != 0 && !created.has_said("already") {
+            created.success(self.repository)?;
+        }
+
+        self.job.begin("writing a key for the nodes");
+        let mut call = limited("key add --user shoal --host nodes --new-password-file");
+        call.arguments.push(NEW_PASSWORD.to_owned());
+        call.new_password = Some(node_password);
+        let output = self.output(&call).await?;
+        let is_id =
+            |word: &&str| word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let id = output.split_whitespace().find(is_id).map(str::to_owned);
+        id.ok_or_else(|| Failure::unavailable("restic has not named the new key"))
+    }
+
+    pub(crate) async fn save(
+        &self,
+        data: Vec<(&str, &Path)>,
+        at: Timestamp,
+        host: &str,
+        tags: &[String],
+    ) -> Result<Outcome, Failure> {
+        self.job.begin("saving");
+        let mut call = Call {
+            data,
+            ..Call::of("backup --json")
+        };
+        let time = at.to_string().replace('T', " ").replace('Z', "");
+        call.arguments
+            .extend([format!("--host={host}"), format!("--time={time}")]);
+        call.arguments
+            .extend(tags.iter().map(|tag| format!("--tag={tag}")));
+        // A backup of the parent also keeps the owners of the volumes' roots.
+        call.arguments.push(DATA.to_owned());
+
+        let exit = self.run_locked(call, "30m").await?;
+        let mut lines = exit
+            .output
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok());
+        let summary = lines.rfind(|line: &Summary| line.message_type == "summary");
+        if let Some(summary) = summary.as_ref().filter(|_| exit.code == INCOMPLETE) {
+            // The snapshot lacks files, and would pass for the newest good one.
+            self.run_locked(Call::of(&format!("forget {}", summary.snapshot_id)), "30m")
+                .await?;
+        }
+        exit.success(self.repository)?;
+
+        let summary =
+            summary.ok_or_else(|| Failure::unavailable("restic has not named the new snapshot"))?;
+        Ok(Outcome {
+            id: summary.snapshot_id,
+            bytes: summary.total_bytes_processed,
+            sent_bytes: summary.data_added_packed,
+            ..Outcome::default()
+        })
+    }
+
+    /// Restores into empty folders, and reads the result back.
+    pub(crate) async fn restore(
+        &self,
+        snapshot: &str,
+        data: Vec<(&str, &Path)>,
+    ) -> Result<(), Failure> {
+        self.job.begin("restoring and verifying");
+        let mut call = Call::of("restore --json --no-lock --sparse --verify");
+        call.arguments
+            .extend([format!("{snapshot}:{DATA}"), format!("--target={DATA}")]);
+        call.arguments
+            .extend(data.iter().map(|(name, _)| format!("--include=/{name}")));
+        call.data = data;
+        call.writes_data = true;
+        self.output(&call).await.map(drop)
+    }
+
+    /// Returns the size of some volumes of a snapshot. Holes count.
+    pub(crate) async fn size(&self, snapshot: &str, names: &[&str]) -> Result<u64, Failure> {
+        #[derive(Deserialize)]
+        struct Planned {
+            total_bytes: u64,
+        }
+
+        self.job.begin("measuring the backup");
+        let mut call = Call::of("restore --json --no-lock --dry-run");
+        call.arguments
+            .extend([format!("{snapshot}:{DATA}"), format!("--target={DATA}")]);
+        call.arguments
+            .extend(names.iter().map(|name| format!("--include=/{name}")));
+        let output = self.output(&call).await?;
+        let mut lines = output
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok());
+        Ok(lines
+            .next_back()
+            .map_or(0, |planned: Planned| planned.total_bytes))
+    }
+
+    pub(crate) async fn open(&self) -> Result<(), Failure> {
+        self.job.begin("opening the repository");
+        let call = Call {
+            limit: Some(ANSWER),
+            ..Call::of("cat config --no-lock")
+        };
+        self.output(&call).await.map(drop)
+    }
+
+    pub(crate) async fn list(&self) -> Result<Vec<Saved>, Failure> {
+        self.job.begin("listing the backups");
+        let call = Call {
+            limit: Some(LISTING),
+            ..Call::of("snapshots --json --no-lock")
+        };
+        serde_json::from_str(&self.output(&call).await?).map_err(|error| Failure::internal(&error))
+    }
+
+    pub(crate) async fn check(&self, reads_data: bool) -> Result<(), Failure> {
+        self.job.begin("checking");
+        let mut call = Call::of("check --no-lock --quiet");
+        call.arguments
+            .extend(reads_data.then(|| "--read-data".to_owned()));
+        self.output(&call).await.map(drop)
+    }
+
+    /// Also removes the data of killed runs.
+    pub(crate) async fn forget(&self, snapshots: &[String]) -> Result<(), Failure> {
+        self.job.begin("removing old backups");
+        let batches = snapshots
+            .chunks(BATCH)
+            .map(|ids| format!("forget --quiet {}", ids.join(" ")));
+        for words in Vec::from_iter(batches.chain(["prune --quiet".to_owned()])) {
+            self.run_locked(Call::of(&words), "1m")
+                .await?
+                .success(self.repository)?;
+        }
+        Ok(())
+    }
+}
+
+fn check_version(output: &str, image: &str) -> Result<(), Failure> {
+    let version = output.split(' ').nth(1).unwrap_or_default();
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
+    if numbers.next().zip(numbers.next()) >= Some(OLDEST_VERSION) {
+        return Ok(());
+    }
+    Err(Failure::invalid(format!(
+        "the image {image} has restic {version:?}, but backups need 0.18 or later"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_restic_is_refused() {
+        for (version, is_good) in [
+            ("0.14.0", false),
+            ("0.18.1", true),
+            ("1.0.0", true),
+            ("", false),
+        ] {
+            let output = format!("restic {version} compiled with go1.24 on linux/amd64");
+            assert_eq!(
+                check_version(&output, "restic").is_ok(),
+                is_good,
+                "{version}"
+            );
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! Runs restic in a container, which sees only its cache, the target and the given copies.
+//!
+//! The password and the keys are files in memory, as a task's secrets are. No argument and no variable has them.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::StreamExt;
+use serde::Deserialize;
+use shoal_engine::Engine;
+use shoal_engine::container::{
+    AttachOptions, OutputKind, OutputStream, RemoveOptions, WaitCondition,
+};
+use shoal_engine::model::{CreateRequest, InternalFile, Mount};
+use shoal_proto::backup::{Hidden, Location};
+use shoal_proto::error::Failure;
+
+use crate::job::Job;
+use crate::order::Repository;
+
+/// The folder in the container that has a folder for each volume.
+pub(crate) const DATA: &str = "/data";
+pub(crate) const NEW_PASSWORD: &str = "/run/secrets/new-password";
+const PASSWORD: &str = "/run/secrets/password";
+const KEYS: &str = "/run/secrets/keys";
+const FOLDER: &str = "/repository";
+const CACHE: &str = "/cache";
+/// Marks the containers, so that a new daemon finds those of the last one.
+const LABEL: &str = "shoal.restic";
+
+/// Time in which an interrupted restic removes its lock.
+const GRACE: Duration = Duration::from_secs(10);
+const LONGEST_OUTPUT_BYTES: usize = 64 << 20;
+
+const NO_REPOSITORY: i64 = 10;
+pub(crate) const LOCKED: i64 = 11;
+const WRONG_PASSWORD: i64 = 12;
+
+/// The end of a program's messages.
+#[derive(Default)]
+pub(crate) struct Tail(Vec<u8>);
+
+impl Tail {
+    const BYTES: usize = 4096;
+    const LINES: usize = 3;
+
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+        self.0.drain(..self.0.len().saturating_sub(Self::BYTES));
+    }
+
+    /// Returns the last lines after a colon; nothing if there are none.
+    pub(crate) fn after_colon(&self) -> String {
+        let text = String::from_utf8_lossy(&self.0);
+        let mut lines = Vec::new();
+        for line in text.lines().map(message_of) {
+            // Go's backtraces follow the error.
+            let is_trace = line.starts_with(['\t', ' ']) || !line.contains(' ');
+            if !(line.is_empty() || lines.contains(&line) || is_trace && !lines.is_empty()) {
+                lines.push(line);
+            }
+        }
+        lines.drain(..lines.len().saturating_sub(Self::LINES));
+        match lines.join("; ") {
+            joined if joined.is_empty() => joined,
+            joined => format!(": {}", joined.replace(char::is_control, " ")),
+        }
+    }
+}
+
+/// One line of restic's output with `--json`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Line {
+    message_type: String,
+    message: String,
+    error: Option<Box<Line>>,
+    total_bytes: u64,
+    #[serde(alias = "bytes_restored")]
+    bytes_done: u64,
+}
+
+fn message_of(line: &str) -> String {
+    match serde_json::from_str::<Line>(line) {
+        Ok(json) => json
+            .error
+            .map_or(json.message, |error| error.message)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+        Err(_) => line.to_owned(),
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Call<'a> {
+    pub(crate) arguments: Vec<String>,
+    /// Folders of the node, each with its name below [`DATA`].
+    pub(crate) data: Vec<(&'a str, &'a Path)>,
+    pub(crate) writes_data: bool,
+    pub(crate) new_password: Option<&'a Hidden>,
+    /// Restic tries a silent server for a quarter of an hour. `None` lets it.
+    pub(crate) limit: Option<Duration>,
+}
+
+impl Call<'_> {
+    /// `words` are separated by spaces.
+    pub(crate) fn of(words: &str) -> Self {
+        Self {
+            arguments: words.split(' ').map(str::to_owned).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Exit {
+    pub(crate) code: i64,
+    /// Standard output without the lines of progress.
+    pub(crate) output: String,
+    errors: Tail,
+}
+
+impl Exit {
+    /// Restic has no exit code for a repository that exists.
+    pub(crate) fn has_said(&self, word: &str) -> bool {
+        String::from_utf8_lossy(&self.errors.0).contains(word)
+    }
+
+    pub(crate) fn success(self, repository: &Repository) -> Result<String, Failure> {
+        let location = &repository.location;
+        Err(match self.code {
+            0 => return Ok(self.output),
+            WRONG_PASSWORD => Failure::invalid(format!(
+                "the password is wrong for the backups in {location}"
+            )),
+            NO_REPOSITORY => Failure::not_found(format!(
+                "{location} has no backups: check the name, and that a folder's disk is mounted"
+            )),
+            code => Failure::unavailable(format!(
+                "restic has exited with {code} for {location}{}",
+                self.errors.after_colon()
+            )),
+        })
+    }
+}
+
+pub(crate) async fn run(
+    job: &Job,
+    repository: &Repository,
+    call: &Call<'_>,
+) -> Result<Exit, Failure> {
+    let cache = job.engine.options().data_root.join("backup-cache");
+    tokio::fs::create_dir_all(&cache)
+        .await
+        .map_err(|error| Failure::internal(&error))?;
+    if let Location::Folder { path, .. } = &repository.location
+        && !tokio::fs::metadata(path)
+            .await
+            .is_ok_and(|found| found.is_dir())
+    {
+        return Err(Failure::not_found(format!(
+            "the folder {path} is missing: check that its disk is mounted"
+        )));
+    }
+
+    let containers = job.engine.containers();
+    let id = containers
+        .create(None, request(repository, call, cache))
+        .await?
+        .id;
+    let exit = supervise(job, &id, repository, call.limit).await;
+    remove(&job.engine, &id).await;
+    exit
+}
+
+async fn supervise(
+    job: &Job,
+    id: &str,
+    repository: &Repository,
+    limit: Option<Duration>,
+) -> Result<Exit, Failure> {
+    let containers = job.engine.containers();
+    let options = AttachOptions {
+        stdout: true,
+        stderr: true,
+        stream: true,
+        ..AttachOptions::default()
+    };
+    let output = containers.attach(id, options).await?.output;
+    let mut waiting = containers.begin_wait(id, WaitCondition::NextExit)?;
+    containers.start(id).await.map_err(|failure| {
+        Failure::invalid(format!(
+            "cannot run restic from the image {}: {failure}",
+            repository.image.name
+        ))
+    })?;
+
+    let mut exit = Exit::default();
+    let reading =
+        tokio::time::timeout(limit.unwrap_or(Duration::MAX), read(job, output, &mut exit));
+    let stop = match job.cancel.run_until_cancelled(reading).await {
+        Some(Ok(Ok(()))) => {
+            exit.code = waiting.await.status_code;
+            return Ok(exit);
+        }
+        Some(Ok(Err(failure))) => failure,
+        Some(Err(_)) => Failure::unavailable(format!(
+            "{} does not answer{}",
+            repository.location,
+            exit.errors.after_colon()
+        )),
+        None => Failure::unavailable("the order was cancelled"),
+    };
+    if containers.kill(id, Some("INT")).await.is_ok() {
+        drop(tokio::time::timeout(GRACE, &mut waiting).await);
+    }
+    Err(stop)
+}
+
+async fn read(job: &Job, mut output: OutputStream, exit: &mut Exit) -> Result<(), Failure> {
+    let mut pending = Vec::new();
+    while let Some(frame) = output.next().await.transpose()? {
+        if frame.output == OutputKind::Stderr {
+            exit.errors.push(&frame.data);
+            continue;
+        }
+        for piece in frame.data.split_inclusive(|byte| *byte == b'\n') {
+            pending.extend_from_slice(piece);
+            if piece.ends_with(b"\n") {
+                let line = std::mem::take(&mut pending);
+                match serde_json::from_slice::<Line>(&line) {
+                    Ok(json) if json.message_type == "status" => {
+                        job.advance(json.bytes_done, json.total_bytes)
+                    }
+                    _ => exit.output += &String::from_utf8_lossy(&line),
+                }
+            }
+        }
+        if pending.len() + exit.output.len() > LONGEST_OUTPUT_BYTES {
+            return Err(Failure::unavailable("restic has printed more than 64 MiB"));
+        }
+    }
+    exit.output += &String::from_utf8_lossy(&pending);
+    Ok(())
+}
+
+fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRequest {
+    let bind = |source: &Path, target: String, read_only| Mount {
+        kind: "bind".to_owned(),
+        source: source.display().to_string(),
+        target,
+        read_only,
+        ..Mount::default()
+    };
+    let data = call.data.iter();
+    let mut mounts = Vec::from_iter(
+        data.map(|(name, path)| bind(path, format!("{DATA}/{name}"), !call.writes_data)),
+    );
+    mounts.push(bind(&cache, CACHE.to_owned(), false));
+    let mut files = vec![secret(PASSWORD, repository.password.reveal())];
+    files.extend(
+        call.new_password
+            .map(|password| secret(NEW_PASSWORD, password.reveal())),
+    );
+    let mut env = vec![
+        format!("RESTIC_PASSWORD_FILE={PASSWORD}"),
+        format!("RESTIC_CACHE_DIR={CACHE}"),
+        format!("TMPDIR={CACHE}"),
+        "RESTIC_PROGRESS_FPS=2".to_owned(),
+        "TZ=UTC".to_owned(),
+    ];
+    env.extend(
+        repository
+            .key
+            .iter()
+            .map(|key| format!("RESTIC_KEY_HINT={key}")),
+    );
+
+    let network = match &repository.location {
+        Location::Folder { path, .. } => {
+            mounts.push(bind(Path::new(path), FOLDER.to_owned(), false));
+            env.push(format!("RESTIC_REPOSITORY={FOLDER}"));
+            "none"
+        }
+        Location::S3 {
+            url,
+            region,
+            key_id,
+            key,
+        } => {
+            // With keys from a file, restic never asks a cloud's service for metadata.
+            let keys = format!(
+                "[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n",
+                key_id.reveal(),
+                key.reveal()
+            );
+            files.push(secret(KEYS, &keys));
+            env.push(format!("AWS_SHARED_CREDENTIALS_FILE={KEYS}"));
+            env.push(format!("AWS_DEFAULT_REGION={region}"));
+            env.push(format!("RESTIC_REPOSITORY=s3:{url}"));
+            "host"
+        }
+    };
+
+    let mut request = CreateRequest::default();
+    request.config.image.clone_from(&repository.image.name);
+    request.config.entrypoint = Some(vec!["restic".to_owned()]);
+    request.config.cmd = Some(call.arguments.clone());
+    request.config.env = Some(env);
+    "0:0".clone_into(&mut request.config.user);
+    request
+        .config
+        .labels
+        .insert(LABEL.to_owned(), String::new());
+    request.internal.files = files;
+    let host = &mut request.host_config;
+    host.mounts = Some(mounts);
+    network.clone_into(&mut host.network_mode);
+    "none".clone_into(&mut host.log_config.kind);
+    // The files keep the owners that they have on the node.
+    "host".clone_into(&mut host.userns_mode);
+    // Without this capability, restic would pass over the attributes `trusted.*` in silence.
+    host.cap_add = (!call.data.is_empty()).then(|| vec!["SYS_ADMIN".to_owned()]);
+    host.security_opt = Some(vec!["label=disable".to_owned()]);
+    request
+}
+
+fn secret(path: &str, text: &str) -> InternalFile {
+    InternalFile {
+        path: path.to_owned(),
+        mode: 0o400,
+        data: text.into(),
+        ..InternalFile::default()
+    }
+}
+
+async fn remove(engine: &Engine, id: &str) {
+    let options = RemoveOptions {
+        force: true,
+        volumes: true,
+        link: false,
+    };
+    if let Err(failure) = engine.containers().remove(id, options).await {
+        tracing::warn!(container = id, %failure, "cannot remove a container of restic");
+    }
+}
+
+/// Ends the containers of an earlier daemon, which would read copies while the next point changes them.
+pub(crate) async fn remove_leftovers(engine: &Engine) {
+    let containers = engine.containers();
+    for id in containers.with_label(LABEL) {
+        if containers.kill(&id, Some("INT")).await.is_ok() {
+            drop(
+                tokio::time::timeout(GRACE, containers.wait(&id, WaitCondition::NotRunning)).await,
+            );
+        }
+        remove(engine, &id).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_shown_without_json_repetitions_and_backtraces() {
+        let mut tail = Tail::default();
+        assert_eq!(tail.after_colon(), "");
+        tail.push(b"Save(<data/1>) failed\nSave(<data/1>) failed\n");
+        tail.push(b"{\"message_type\":\"exit_error\",\"message\":\"no space left\\nmain.run\"}\nmain.main\n\t/a.go:1\n");
+        assert_eq!(tail.after_colon(), ": Save(<data/1>) failed; no space left");
+    }
+}

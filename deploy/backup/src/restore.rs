@@ -1,0 +1,73 @@
+//! Fills hidden copies with the data of a backup.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use shoal_copier::{Reserve, require_room};
+use shoal_engine::volume::{Role, Spare};
+use shoal_proto::error::Failure;
+
+use crate::job::{Job, begin_change, blocking, copy_failure, for_each};
+use crate::offer::discard;
+use crate::order::{Item, Point, Repository};
+use crate::repository::Restic;
+use crate::standby;
+
+/// Takes the volumes that another node has restored.
+pub(crate) async fn take(job: &Job, mut point: Point) -> Result<(), Failure> {
+    point.items = described(job, point.items);
+    let spares = job.take(&[Role::Restored], &point.items).await?;
+    let fetched = standby::fetch(job, &point, &spares).await;
+    fetched.inspect_err(|_| discard(spares.clone()))?;
+    for_each(&point.items, &spares, move |_, spare| {
+        spare.finish(point.at)
+    })
+    .await
+}
+
+/// Gives restored volumes the labels of those that they replace on this node.
+pub(crate) fn described(job: &Job, mut items: Vec<Item>) -> Vec<Item> {
+    let store = job.engine.volumes().store();
+    for item in &mut items {
+        item.description = store.describe(&item.name);
+    }
+    items
+}
+
+/// Returns the verified and flushed copies. `names` are those in the backup.
+pub(crate) async fn run(
+    job: &Job,
+    repository: &Repository,
+    snapshot: &str,
+    names: &[String],
+    items: &[Item],
+) -> Result<Vec<Arc<Spare>>, Failure> {
+    let restic = Restic::new(job, repository).await?;
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    let bytes = restic.size(snapshot, &names).await?;
+
+    let earlier = job.take(&[Role::Restored], items).await?;
+    for_each(items, &earlier, |_, spare| spare.discard()).await?;
+    drop(earlier);
+    let spares = job.take(&[Role::Restored], items).await?;
+    let restoring = async {
+        for_each(items, &spares, move |item, spare| {
+            require_room(&spare.data, bytes, Reserve::Small).map_err(copy_failure)?;
+            begin_change(item, spare)
+        })
+        .await?;
+        let folders = spares.iter().map(|spare| spare.data.as_path());
+        restic
+            .restore(snapshot, names.iter().copied().zip(folders).collect())
+            .await?;
+        let folders = Vec::from_iter(spares.iter().map(|spare| spare.data.clone()));
+        blocking(move || folders.iter().try_for_each(|folder| flush(folder))).await
+    };
+    restoring.await.inspect_err(|_| discard(spares.clone()))?;
+    Ok(spares)
+}
+
+fn flush(folder: &Path) -> Result<(), Failure> {
+    let flushed = std::fs::File::open(folder).and_then(shoal_engine_sys::fs::sync_filesystem);
+    flushed.map_err(|error| Failure::internal(&error))
+}

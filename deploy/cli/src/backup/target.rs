@@ -1,0 +1,229 @@
+//! The commands `backup target`.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::{Args, Subcommand};
+use shoal_api_types::{BackupTarget, NewBackupTarget};
+use shoal_kit::entropy::Entropy;
+
+use super::access::AccessFlags;
+use super::events::follow;
+use super::to_the_second;
+use crate::client::escape;
+use crate::context::Context;
+use crate::exit::{Failures, fail};
+use crate::listing::{Listing, Row, row};
+use crate::{confirm_text, output};
+
+const TARGETS: &str = "/shoal/v1/backup-targets";
+
+pub(super) fn path(name: &str) -> String {
+    format!("{TARGETS}/{}", escape(name))
+}
+
+pub(super) async fn all(context: &Context) -> anyhow::Result<Vec<BackupTarget>> {
+    context.client.get(TARGETS).list().await
+}
+
+/// Manage the places of backups
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal backup target ls")]
+pub(super) struct TargetArgs {
+    #[command(subcommand)]
+    command: TargetCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TargetCommand {
+    Add(Box<AddArgs>),
+    #[command(alias = "list")]
+    Ls(ListArgs),
+    #[command(alias = "remove")]
+    Rm(RemoveArgs),
+}
+
+/// Add a bucket of S3 or a folder, and try a write
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal backup target add --password-file backup.key --keys-file s3.env offsite s3:https://s3.example.com/shop
+  shoal backup target add --password-file backup.key --node w2 shelf /srv/backups")]
+struct AddArgs {
+    #[command(flatten)]
+    access: AccessFlags,
+    /// Days, weeks and months of which the last backup stays [default: 7d,4w,6m]
+    #[arg(long, value_name = "RETENTION")]
+    keep: Option<String>,
+    /// Node that has the folder; without it, all nodes have to share the folder
+    #[arg(long)]
+    node: Option<String>,
+    /// File whose first line is the password; a missing file is created with a new one
+    #[arg(long, value_name = "FILE")]
+    password_file: PathBuf,
+    /// State that a copy of the password is kept away from the cluster, instead of being asked
+    #[arg(long)]
+    password_saved: bool,
+    /// Times of the backups, as a cron expression [default: 0 2 * * *]
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<String>,
+    /// Time zone of the schedules [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+    /// Keep the cluster's state and images out of this target
+    #[arg(long)]
+    without_state: bool,
+    /// Name of the target
+    name: String,
+    /// s3:https://SERVER/BUCKET[/PATH], or the absolute path of a folder
+    location: String,
+}
+
+/// List targets
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal backup target ls --format '{{.Name}} {{.Image}}'")]
+struct ListArgs {
+    /// Format output: table, json, or a Go template
+    #[arg(long)]
+    format: Option<String>,
+    /// Only display names
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+/// Remove targets from the cluster; their backups stay where they are
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal backup target rm shelf")]
+struct RemoveArgs {
+    /// Remove a target that services use, for example to add it again with new keys
+    #[arg(short, long)]
+    force: bool,
+    /// Target name
+    #[arg(required = true)]
+    target: Vec<String>,
+}
+
+const LISTING: Listing = Listing {
+    headers: &[
+        ("Name", "NAME"),
+        ("Location", "LOCATION"),
+        ("Schedule", "SCHEDULE"),
+        ("Keep", "KEEP"),
+        ("State", "STATE SAVED"),
+        ("Services", "SERVICES"),
+        ("Image", "IMAGE"),
+    ],
+    table: "{{.Name}}\t{{.Location}}\t{{.Schedule}}\t{{.Keep}}\t{{.State}}\t{{.Services}}",
+    quiet: "{{.Name}}",
+};
+
+impl TargetArgs {
+    pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        match self.command {
+            TargetCommand::Add(args) => args.run(context).await,
+            TargetCommand::Ls(args) => {
+                let rows = all(context).await?.iter().map(target_row).collect();
+                LISTING.print(args.format.as_deref(), args.quiet, rows)
+            }
+            TargetCommand::Rm(args) => {
+                let mut failures = Failures::default();
+                for name in args.target {
+                    let removed = context
+                        .client
+                        .delete(path(&name))
+                        .query_if("force", args.force)
+                        .done()
+                        .await;
+                    failures.keep(removed.and_then(|()| output::line(name)));
+                }
+                failures.finish()
+            }
+        }
+    }
+}
+
+fn target_row(target: &BackupTarget) -> Row {
+    let location = match target.node.as_str() {
+        "" => target.location.clone(),
+        node => format!("{} on {node}", target.location),
+    };
+    let state = match target.state_saved_at.as_str() {
+        _ if !target.is_ready => "the test has not ended".to_owned(),
+        _ if !target.has_state => "never".to_owned(),
+        "" => "not yet".to_owned(),
+        time => to_the_second(time),
+    };
+    row([
+        ("Name", target.name.clone()),
+        ("Location", location),
+        (
+            "Schedule",
+            format!("{} {}", target.schedule, target.time_zone),
+        ),
+        ("Keep", target.keep.clone()),
+        ("State", state),
+        ("Services", target.services.join(", ")),
+        ("Image", target.image.clone()),
+    ])
+}
+
+impl AddArgs {
+    async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let file = self.password_file.display();
+        if !self.password_file.exists() {
+            anyhow::ensure!(
+                !self.password_saved,
+                "{file} does not exist, so nobody has saved its password: without --password-saved, it is created"
+            );
+            create_password(&self.password_file)
+                .with_context(|| format!("cannot create {file}"))?;
+            output::note(format!("Wrote a new password to {file}."));
+        }
+        let access = self.access.read(&self.location, &self.password_file)?;
+        let warning = format!(
+            "Without the password in {file}, nobody can restore these backups.\n\
+             Continue only if you have a copy of it away from the cluster, for example in a password manager.\n"
+        );
+        if !self.password_saved && !confirm_text(&warning)? {
+            return Err(fail(
+                1,
+                "no target was added: save the password, and answer y or add --password-saved",
+            ));
+        }
+
+        let target = NewBackupTarget {
+            name: self.name,
+            access,
+            node: self.node.unwrap_or_default(),
+            schedule: self.schedule.unwrap_or_default(),
+            time_zone: self.time_zone.unwrap_or_default(),
+            keep: self.keep.unwrap_or_default(),
+            without_state: self.without_state,
+        };
+        follow(
+            context
+                .client
+                .post(TARGETS)
+                .body(serde_json::to_value(target)?),
+        )
+        .await
+    }
+}
+
+fn create_password(path: &Path) -> std::io::Result<()> {
+    let mut bytes = [0; 24];
+    Entropy::from_system().fill(&mut bytes);
+    let mut file = std::fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    writeln!(file, "{}", URL_SAFE_NO_PAD.encode(bytes))?;
+    file.sync_all()
+}

@@ -1,0 +1,377 @@
+//! One run for one subject: a backup, an update of the standby copies, or a prune.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use shoal_backup::{Item, Order, Source, WriteState};
+use shoal_engine::volume::Description;
+use shoal_kit::entropy::Entropy;
+use shoal_manager::ManagerHandle;
+use shoal_manager::backup::Passphrase;
+use shoal_manager_core::backups::{self, Data, Subject, retention};
+use shoal_manager_core::store::Store;
+use shoal_proto::backup::{BackupRequest, Chore, RunNote, Target};
+use shoal_proto::error::Failure;
+use shoal_proto::id::{NodeId, ServiceId, VolumeId};
+use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Mark;
+
+use super::Backups;
+use super::call::{Ended, Nodes, Reporter, repository, target_in};
+use super::catalog::{snapshots, tags};
+use crate::rights::{Caller, check_backup};
+
+/// Name of the folder with the cluster's state in a snapshot.
+pub(super) const STATE: &str = "cluster";
+
+/// Returns a folder that is no volume. `key` tells it from its namesakes.
+pub(super) fn pseudo_item(name: &str, key: &str) -> Item {
+    Item {
+        name: name.to_owned(),
+        mark: Mark {
+            id: VolumeId::of(&format!("backup of {name} for {key}")),
+            epoch: 0,
+        },
+        description: Description::default(),
+    }
+}
+
+struct Run<'a> {
+    nodes: &'a Nodes,
+    store: &'a Store,
+    subject: &'a Subject,
+    reporter: Reporter,
+    pause: Duration,
+    has_point_failed: bool,
+}
+
+/// Carries a run out, and notes its result in the store.
+pub(super) async fn perform(
+    nodes: &Nodes,
+    store: &Store,
+    subject: &Subject,
+    reporter: &Reporter,
+) -> Result<(), Failure> {
+    let mut run = Run {
+        nodes,
+        store,
+        subject,
+        reporter: reporter.about(subject.name()),
+        pause: Duration::ZERO,
+        has_point_failed: false,
+    };
+    let result = match subject.chore {
+        Chore::Backup => run.back_up().await,
+        Chore::Copy => run.copy().await,
+        Chore::Prune => run.prune().await,
+    };
+    if let Err(failure) = &result {
+        run.reporter.fail(failure);
+    }
+
+    let note = RunNote {
+        service: subject.service_name().to_owned(),
+        part: subject.part.clone(),
+        chore: subject.chore,
+        target: subject.target.clone(),
+        pause: run.pause,
+        has_point_failed: run.has_point_failed,
+        result: result.clone().map_err(|failure| failure.message),
+    };
+    let noted = nodes.request(BackupRequest::Note(Box::new(note))).await;
+    result.and(noted)
+}
+
+impl Run<'_> {
+    async fn source(&self, target: Option<&Target>) -> Result<(Source, Vec<Item>), Failure> {
+        let spec = self.subject.spec();
+        Ok(match (&self.subject.data, target) {
+            (Data::Output(task), _) => {
+                let source = Source::Output {
+                    task: task.id,
+                    command: spec.command.unwrap_or_default(),
+                };
+                // The dumps of a database that has begun anew must not displace those of the lost one.
+                let volumes = self.store.volumes_of_slot(&task.service_name, task.slot);
+                let own = volumes.filter(|one| Some(one.node) == task.node_id);
+                let key = String::from_iter(own.map(|one| one.id.to_string()));
+                (
+                    source,
+                    vec![pseudo_item(&format!("{}.dump", self.subject.name()), &key)],
+                )
+            }
+            (Data::State, Some(target)) => {
+                let backup = self.nodes.manager.backup().await?;
+                let images = backup
+                    .needed_images()
+                    .into_iter()
+                    .map(|image| image.name)
+                    .collect();
+                let passphrase = Passphrase::new(target.password.reveal().to_owned());
+                let write = WriteState(Arc::new(move |file, archives| {
+                    let mut backup = backup.clone();
+                    backup.info.archives = archives;
+                    backup.write(&passphrase, &Entropy::from_system(), file)
+                }));
+                (
+                    Source::State { write, images },
+                    vec![pseudo_item(STATE, &self.subject.target)],
+                )
+            }
+            _ => {
+                let mut items = Vec::new();
+                for volume in self.subject.volumes() {
+                    if volume.is_of_plugin {
+                        return Err(Failure::conflict(format!(
+                            "the volume {} belongs to a plugin: save it with shoal.backup-command",
+                            volume.name
+                        )));
+                    }
+                    items.push(Item {
+                        name: volume.name.clone(),
+                        mark: volume.mark(),
+                        description: Description::default(),
+                    });
+                }
+                let pause_limit = spec.pause_limit();
+                (Source::Volumes { pause_limit }, items)
+            }
+        })
+    }
+
+    async fn make_point(
+        &mut self,
+        node: NodeId,
+        readers: Vec<NodeId>,
+        target: Option<&Target>,
+    ) -> Result<Ended, Failure> {
+        let now = self.nodes.manager.now();
+        let (source, items) = self.source(target).await?;
+        let order = Order::Point {
+            source,
+            items,
+            ticket: self.nodes.ticket(readers),
+            now,
+        };
+        let offer = self.nodes.order(node, order, &self.reporter).await;
+        self.pause = offer.pause;
+        self.has_point_failed = offer.result.is_err();
+        Ok(offer)
+    }
+
+    async fn back_up(&mut self) -> Result<(Timestamp, u64), Failure> {
+        let (nodes, subject) = (self.nodes, self.subject);
+        let target = target_in(self.store, &subject.target)?;
+        let source = subject.node().unwrap_or_else(|| nodes.manager.node_id());
+        let runner = nodes.runner(target, Some(source));
+        // A dead target must neither pause the task, nor hold the shadow that its standby copies need.
+        nodes
+            .order(runner, Order::Open(repository(target)), &self.reporter)
+            .await
+            .result?;
+        let offer = self.make_point(source, vec![runner], Some(target)).await?;
+        let point = offer.point()?;
+        if offer.outcome()?.bytes == 0
+            && subject.runs(self.store).is_some_and(|last| last.bytes > 0)
+        {
+            return Err(Failure::conflict(
+                "the volumes are empty, although their last backup had data: see `shoal backup ls`",
+            ));
+        }
+
+        let order = Order::Save {
+            repository: repository(target),
+            point: nodes.point_for(point, source, runner),
+            host: subject.name(),
+            tags: tags(
+                self.store,
+                subject,
+                &point.items,
+                offer.outcome()?.gaps.is_empty(),
+            ),
+        };
+        let saved = nodes.order(runner, order, &self.reporter).await.result?;
+        self.reporter.tell(format!(
+            "saved {} to {} as {:.8} ({} new{})",
+            size(saved.bytes),
+            subject.target,
+            saved.id,
+            size(saved.sent_bytes),
+            self.paused()
+        ));
+        match offer.outcome()?.gaps.as_slice() {
+            [] => Ok((point.at, saved.bytes)),
+            gaps => Err(Failure::conflict(gaps.join("; "))),
+        }
+    }
+
+    fn paused(&self) -> String {
+        match self.pause {
+            Duration::ZERO => String::new(),
+            pause => format!(", paused for {:.3} s", pause.as_secs_f64()),
+        }
+    }
+
+    async fn copy(&mut self) -> Result<(Timestamp, u64), Failure> {
+        let (nodes, volumes) = (self.nodes, self.subject.volumes());
+        let source = volumes[0].node;
+        let standbys = volumes.iter().flat_map(|volume| &volume.standbys);
+        let readers = Vec::from_iter(BTreeSet::from_iter(standbys.map(|standby| standby.node)));
+        let is_up = |id: &NodeId| {
+            self.store
+                .node(*id)
+                .is_some_and(|node| node.status.is_responsive())
+        };
+        if !is_up(&source) || !readers.iter().any(is_up) {
+            return Err(Failure::unavailable(
+                "the volume's node is down, or all its standbys are",
+            ));
+        }
+        let offer = self.make_point(source, readers.clone(), None).await?;
+        let point = offer.point()?;
+
+        let send = |reader: &NodeId| {
+            let order = Order::Standby(nodes.point_for(point, source, *reader));
+            nodes.order(*reader, order, &self.reporter)
+        };
+        let mut sent_bytes = 0;
+        for ended in join_all(readers.iter().map(send)).await {
+            sent_bytes += ended.result?.sent_bytes;
+        }
+        self.reporter.tell(format!(
+            "updated {} of its standby copies ({} sent{})",
+            readers.len(),
+            size(sent_bytes),
+            self.paused()
+        ));
+        Ok((point.at, offer.outcome()?.bytes))
+    }
+
+    async fn prune(&mut self) -> Result<(Timestamp, u64), Failure> {
+        let (nodes, name) = (self.nodes, &self.subject.target);
+        let target = target_in(self.store, name)?;
+        let begin = nodes.manager.now();
+        let all = snapshots(nodes, target, &self.reporter).await?;
+        let expired = retention::expired(&nodes.manager.local(), name, &all);
+        let expired = Vec::from_iter(expired.into_iter().map(|snapshot| snapshot.id.clone()));
+
+        let message = format!(
+            "removed {} of {} backups from {name}",
+            expired.len(),
+            all.len()
+        );
+        if !expired.is_empty() {
+            let order = Order::Forget {
+                repository: repository(target),
+                snapshots: expired,
+            };
+            nodes
+                .order(nodes.runner(target, None), order, &self.reporter)
+                .await
+                .result?;
+        }
+        self.reporter.tell(message);
+        Ok((begin, 0))
+    }
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    match bytes {
+        ..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
+        1_000_000..10_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
+        _ => format!("{:.1} GB", bytes as f64 / 1e9),
+    }
+}
+
+impl Backups {
+    /// Returns the backups and standby copies of a service.
+    pub fn subjects_of_service(
+        store: &Store,
+        caller: &Caller,
+        id: ServiceId,
+    ) -> Result<Vec<Subject>, Failure> {
+        check_backup(caller, store, id)?;
+        backups::check_confirmed(store)?;
+        let mut subjects = Subject::all(store);
+        subjects.retain(|one| one.service.as_ref().is_some_and(|service| service.id == id));
+        subjects.retain(|one| {
+            one.chore != Chore::Copy
+                || one
+                    .volumes()
+                    .iter()
+                    .any(|volume| !volume.standbys.is_empty())
+        });
+        if subjects.is_empty() {
+            return Err(Failure::conflict(
+                "the service has nothing to back up: it needs --backup TARGET, and a task that has started",
+            ));
+        }
+        Ok(subjects)
+    }
+
+    /// Returns the subjects of one chore for a target. The cluster's state comes last.
+    pub fn subjects_of_target(
+        store: &Store,
+        name: &str,
+        chore: Chore,
+    ) -> Result<Vec<Subject>, Failure> {
+        backups::check_confirmed(store)?;
+        target_in(store, name)?;
+        let mut subjects = Subject::all(store);
+        subjects.retain(|one| one.target == name && one.chore == chore);
+        Ok(subjects)
+    }
+
+    /// Runs one after the other, whatever the schedules say, and goes on after a failure.
+    pub async fn run_now(
+        &self,
+        manager: &ManagerHandle,
+        subjects: &[Subject],
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let nodes = self.nodes(manager);
+        let mut failed = 0;
+        for subject in subjects {
+            failed += usize::from(
+                perform(&nodes, &manager.local(), subject, reporter)
+                    .await
+                    .is_err(),
+            );
+        }
+        match failed {
+            0 => Ok(()),
+            _ => Err(Failure::conflict(format!(
+                "{failed} of {} runs have failed",
+                subjects.len()
+            ))),
+        }
+    }
+
+    pub async fn check(
+        &self,
+        manager: &ManagerHandle,
+        name: &str,
+        reads_data: bool,
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let store = manager.local();
+        let target = target_in(&store, name)?;
+        let nodes = self.nodes(manager);
+        let reporter = reporter.about(name);
+        let order = Order::Check {
+            repository: repository(target),
+            reads_data,
+        };
+        nodes
+            .order(nodes.runner(target, None), order, &reporter)
+            .await
+            .result?;
+        reporter.tell(match reads_data {
+            true => "all backups are whole",
+            false => "no backup lacks a part; --read-data also reads the contents",
+        });
+        Ok(())
+    }
+}

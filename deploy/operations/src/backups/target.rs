@@ -1,0 +1,345 @@
+//! Adds and lists targets.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use shoal_api_types::{BackupAccess, BackupTarget, NewBackupTarget};
+use shoal_backup::{KeyFiles, Order, Repository};
+use shoal_kit::entropy::Entropy;
+use shoal_manager::ManagerHandle;
+use shoal_manager_core::store::Store;
+use shoal_proto::backup::{
+    BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Retention, Target,
+};
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+use shoal_proto::spec::{RegistryAuth, ServiceSpec};
+
+use super::Backups;
+use super::call::{Nodes, Reporter, repository};
+
+const SHORTEST_PASSWORD: usize = 12;
+
+/// `node` has the folder; `None` if all nodes share it.
+pub(super) fn location(access: &BackupAccess, node: Option<NodeId>) -> Result<Location, Failure> {
+    let text = access.location.trim_end_matches('/');
+    let keys = [&access.access_key_id, &access.secret_access_key].map(Hidden::reveal);
+    let refuse = |reason: &str| Err(Failure::invalid(reason));
+    if [text, keys[0], keys[1], &access.region]
+        .iter()
+        .any(|one| one.contains(char::is_control))
+    {
+        return refuse("the place and the keys of a target cannot have control characters");
+    }
+
+    match text.strip_prefix("s3:") {
+        None if text.starts_with('/') => Ok(Location::Folder {
+            path: text.to_owned(),
+            node,
+        }),
+        None => {
+            refuse("a target is s3:https://SERVER/BUCKET, or the absolute path of a folder below /")
+        }
+        Some(url) if url.contains('@') => {
+            refuse("the address of a target is no secret: give the keys with --keys-file")
+        }
+        Some(url)
+            if url.starts_with('/')
+                || !url
+                    .rsplit("://")
+                    .next()
+                    .is_some_and(|rest| rest.contains('/')) =>
+        {
+            refuse(
+                "the address has to name a server and a bucket, as in s3:https://s3.example.com/backups",
+            )
+        }
+        Some(_) if node.is_some() => refuse("only a folder has a node"),
+        Some(_) if keys.contains(&"") => {
+            refuse("S3 needs an access key and its secret: give them with --keys-file")
+        }
+        Some(url) => Ok(Location::S3 {
+            url: url.to_owned(),
+            region: access.region.clone(),
+            key_id: access.access_key_id.clone(),
+            key: access.secret_access_key.clone(),
+        }),
+    }
+}
+
+pub(super) fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
+    if text.is_empty() { default } else { text }
+}
+
+fn random_text() -> String {
+    let entropy = Entropy::from_system();
+    std::array::from_fn::<_, 4, _>(|_| format!("{:016x}", entropy.next_u64())).concat()
+}
+
+fn check_password(password: &str) -> Result<(), Failure> {
+    // Restic would drop these characters, and Shoal would not.
+    if password.trim() != password || password.contains(char::is_control) {
+        return Err(Failure::invalid(
+            "the password cannot have control characters, or spaces at its ends",
+        ));
+    }
+    if password.chars().count() < SHORTEST_PASSWORD {
+        return Err(Failure::invalid(format!(
+            "the password protects all secrets of the cluster, and needs at least {SHORTEST_PASSWORD} characters"
+        )));
+    }
+    Ok(())
+}
+
+impl Backups {
+    /// The caller must not drop the future, because a target that fails its test has to be removed.
+    pub async fn add_target(
+        &self,
+        manager: &ManagerHandle,
+        wanted: NewBackupTarget,
+        node: Option<NodeId>,
+        auth: RegistryAuth,
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let NewBackupTarget { name, access, .. } = &wanted;
+        let reporter = &reporter.about(name);
+        let location = location(access, node)?;
+        check_password(access.password.reveal())?;
+        let keep = match wanted.keep.as_str() {
+            "" => Retention::default(),
+            text => Retention::parse(text).ok_or_else(|| {
+                Failure::invalid(format!(
+                    "invalid value {text:?} of --keep: expected {}",
+                    Retention::SYNTAX
+                ))
+            })?,
+        };
+
+        let mut restic = ServiceSpec {
+            name: format!("backup target {name}"),
+            ..ServiceSpec::default()
+        };
+        let container = &mut Arc::make_mut(&mut restic.task).container;
+        or_default(&access.image, DEFAULT_IMAGE).clone_into(&mut container.image);
+        container.registry_auth = auth;
+        let admitted = self.admission.admit_tool(manager, &mut restic).await;
+        let warnings = admitted.map_err(|failure| Failure {
+            message: format!("cannot pin the image with restic, which --image names: {failure}"),
+            ..failure
+        })?;
+        warnings
+            .into_iter()
+            .for_each(|warning| reporter.tell(warning));
+
+        let mut target = Target {
+            location,
+            restic: Arc::new(restic),
+            password: access.password.clone(),
+            node_password: Hidden::new(random_text()),
+            node_key: None,
+            schedule: or_default(&wanted.schedule, DEFAULT_SCHEDULE).to_owned(),
+            time_zone: Some(wanted.time_zone.clone()).filter(|zone| !zone.is_empty()),
+            keep,
+            has_state: !wanted.without_state,
+        };
+        let nodes = self.nodes(manager);
+        let put = |target: &Target| {
+            nodes.request(BackupRequest::PutTarget {
+                name: name.clone(),
+                target: Box::new(target.clone()),
+            })
+        };
+        // Only a stored target lets a node load its image from other nodes.
+        put(&target).await?;
+        match test(
+            &nodes,
+            &target,
+            &self.admission.engine.options().exec_root,
+            reporter,
+        )
+        .await
+        {
+            Ok(key) => target.node_key = Some(key),
+            Err(failure) => {
+                drop(
+                    nodes
+                        .request(BackupRequest::RemoveTarget(name.clone()))
+                        .await,
+                );
+                return Err(failure);
+            }
+        }
+        put(&target).await?;
+        reporter.tell(format!("ready; services use it with --backup {name}"));
+        Ok(())
+    }
+}
+
+/// Writes to the target, and returns the id of the nodes' key.
+async fn test(
+    nodes: &Nodes,
+    target: &Target,
+    scratch: &Path,
+    reporter: &Reporter,
+) -> Result<String, Failure> {
+    if let Location::Folder { path, node: None } = &target.location {
+        prove_shared(nodes, path, reporter).await?;
+    }
+    let own = nodes.manager.node_id();
+    let prepare = async |location| {
+        let order = Order::Prepare {
+            repository: Repository {
+                location,
+                password: target.password.clone(),
+                ..repository(target)
+            },
+            node_password: target.node_password.clone(),
+        };
+        Ok::<_, Failure>(nodes.order(own, order, reporter).await.result?.id)
+    };
+    let Location::Folder {
+        path,
+        node: Some(node),
+    } = &target.location
+    else {
+        return prepare(target.location.clone()).await;
+    };
+
+    // The user's password stays on the managers, so restic makes the keys here.
+    let folder = tempfile::tempdir_in(scratch).map_err(|error| Failure::internal(&error))?;
+    let here = &folder.path().display().to_string();
+    let exchange = async |node, path: &String, files| {
+        let order = Order::Keys {
+            path: path.clone(),
+            files,
+        };
+        Ok::<_, Failure>(nodes.order(node, order, reporter).await.result?.files)
+    };
+    exchange(own, here, exchange(*node, path, KeyFiles::new()).await?).await?;
+    let key = prepare(Location::Folder {
+        path: here.clone(),
+        node: None,
+    })
+    .await;
+    let key = key.map_err(|failure| Failure {
+        message: failure.message.replace(here, path),
+        ..failure
+    })?;
+    exchange(*node, path, exchange(own, here, KeyFiles::new()).await?).await?;
+
+    let opening = Order::Open(Repository {
+        key: Some(key.clone()),
+        ..repository(target)
+    });
+    nodes.order(*node, opening, reporter).await.result?;
+    Ok(key)
+}
+
+/// Nodes that come later need no proof, because restic never creates a missing repository for a backup.
+async fn prove_shared(nodes: &Nodes, path: &str, reporter: &Reporter) -> Result<(), Failure> {
+    let own = nodes.manager.node_id();
+    let store = nodes.manager.local();
+    let others = store
+        .nodes()
+        .filter(|node| node.id != own && node.status.is_responsive());
+    let others = Vec::from_iter(others.map(|node| node.id));
+    if others.is_empty() {
+        return Err(Failure::invalid(
+            "no other node can prove that the folder is shared: name its node with --node",
+        ));
+    }
+
+    let token = random_text();
+    let mark = async |node| {
+        let order = Order::Mark {
+            path: path.to_owned(),
+            token: token.clone(),
+            writes: node == own,
+        };
+        nodes.order(node, order, reporter).await.result
+    };
+    mark(own).await?;
+    for some in others.chunks(crate::remote::FAN_OUT) {
+        try_join_all(some.iter().copied().map(mark)).await?;
+    }
+    Ok(())
+}
+
+/// Shows no password and no key.
+pub fn list_targets(store: &Store) -> Vec<BackupTarget> {
+    let shown = |(name, target): (&String, &Target)| {
+        let specs = store.services().map(|service| &service.spec);
+        let users = specs.filter(|spec| spec.backup.target.as_ref() == Some(name));
+        let mut services = Vec::from_iter(users.map(|spec| spec.name.clone()));
+        services.sort();
+        let saved_at = store
+            .runs("", name, Chore::Backup)
+            .and_then(|runs| runs.succeeded_at);
+        BackupTarget {
+            name: name.clone(),
+            location: target.location.to_string(),
+            node: target
+                .location
+                .node()
+                .map(|node| store.node_name(node))
+                .unwrap_or_default(),
+            image: target.restic.task.container.image.clone(),
+            schedule: target.schedule.clone(),
+            time_zone: target.time_zone.clone().unwrap_or_else(|| "UTC".to_owned()),
+            keep: target.keep.to_string(),
+            is_ready: target.node_key.is_some(),
+            has_state: target.has_state,
+            state_saved_at: saved_at.map(|at| at.to_string()).unwrap_or_default(),
+            services,
+        }
+    };
+    store.backup_targets().map(shown).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_a_bucket_with_keys_or_an_absolute_folder() {
+        let refusal = |text: &str, key: &str| {
+            let access = BackupAccess {
+                location: text.to_owned(),
+                access_key_id: Hidden::new(key),
+                secret_access_key: Hidden::new(key),
+                ..BackupAccess::default()
+            };
+            location(&access, None)
+                .err()
+                .map(|failure| failure.message)
+                .unwrap_or_default()
+        };
+        for good in [
+            "/srv/backups/",
+            "s3:https://s3.example.com/a/b",
+            "s3:s3.example.com/a",
+        ] {
+            assert_eq!(refusal(good, "k"), "", "{good}");
+        }
+        for (text, key, cause) in [
+            ("backups", "", "absolute path"),
+            ("/", "", "absolute path"),
+            ("s3://bucket/a", "k", "a server and a bucket"),
+            ("s3:https://s3.example.com/", "k", "a server and a bucket"),
+            ("s3:https://a:b@s3.example.com/a", "k", "no secret"),
+            ("s3:https://s3.example.com/a", "", "--keys-file"),
+            (
+                "s3:https://s3.example.com/a",
+                "k\ncredential_process = x",
+                "control characters",
+            ),
+        ] {
+            assert!(
+                refusal(text, key).contains(cause),
+                "{text}: {}",
+                refusal(text, key)
+            );
+        }
+    }
+}

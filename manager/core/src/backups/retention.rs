@@ -1,0 +1,97 @@
+//! The backups in a repository, and those that a retention gives up.
+//!
+//! ## Design notes
+//! Only backups of the same volumes displace each other. A volume that was lost and has begun anew has another id, so
+//! its backups never displace those of the lost data.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use shoal_proto::backup::Retention;
+use shoal_proto::id::VolumeId;
+use shoal_proto::time::Timestamp;
+
+use crate::store::Store;
+
+/// All backups stay that are this close to the newest, so that a run after a mistake does not displace the one before.
+const RECENT: Duration = Duration::from_hours(24);
+
+/// One of restic's snapshots.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Snapshot {
+    pub id: String,
+    pub at: Timestamp,
+    pub cluster: String,
+    /// Empty for the cluster's state.
+    pub service: String,
+    pub part: String,
+    /// Empty outside of stacks.
+    pub stack: String,
+    pub volumes: BTreeMap<String, VolumeId>,
+    pub bytes: u64,
+    /// Whether a state lacks some of its images.
+    pub is_incomplete: bool,
+}
+
+/// Returns the backups to remove. Those of other clusters stay, and so do those of services that have ceased to use the target.
+pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Snapshot> {
+    let (Some(cluster), Some(target)) = (store.cluster(), store.backup_target(name)) else {
+        return Vec::new();
+    };
+    let retention_of = |service: &str| {
+        if service.is_empty() {
+            return Some(target.keep);
+        }
+        let spec = &store.service_by_name(service)?.spec.backup;
+        (spec.target.as_deref() == Some(name)).then(|| spec.keep.unwrap_or(target.keep))
+    };
+
+    let own = cluster.id.to_string();
+    let mut series = BTreeMap::<_, Vec<_>>::new();
+    for one in all.iter().filter(|one| one.cluster == own) {
+        series
+            .entry((
+                &one.service,
+                &one.volumes,
+                one.bytes == 0 || one.is_incomplete,
+            ))
+            .or_default()
+            .push(one);
+    }
+    let thinned = series
+        .into_iter()
+        .filter_map(|((service, ..), series)| Some(thin(series, retention_of(service)?)));
+    thinned.flatten().collect()
+}
+
+/// Counts only the days, weeks and months that have a backup, in UTC. So neither a long outage nor a wrong clock
+/// removes more than one backup for each new one.
+fn thin(mut series: Vec<&Snapshot>, keep: Retention) -> Vec<&Snapshot> {
+    series.sort_by_key(|one| Reverse(one.at));
+    let newest = series[0].at;
+    let mut periods =
+        [keep.days, keep.weeks, keep.months].map(|count| (usize::from(count), BTreeSet::new()));
+
+    series.retain(|one| {
+        let mut is_kept = newest.since(one.at) < RECENT;
+        for ((count, seen), period) in periods.iter_mut().zip(periods_of(one.at)) {
+            is_kept |= seen.len() < *count && seen.insert(period);
+        }
+        !is_kept
+    });
+    series
+}
+
+/// Returns the numbers of the day, the week from Monday, and the month.
+fn periods_of(time: Timestamp) -> [i64; 3] {
+    let seconds = time.0.div_euclid(1_000_000_000);
+    let day = seconds.div_euclid(24 * 3600);
+    let date = TimeZone::UTC.to_datetime(jiff::Timestamp::from_second(seconds).unwrap_or_default());
+    [
+        day,
+        (day + 3).div_euclid(7),
+        i64::from(date.year()) * 12 + i64::from(date.month()),
+    ]
+}

@@ -1,0 +1,236 @@
+//! The units of work: each is saved or copied as a whole, at one moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::backup::{BackupSpec, Chore, Runs};
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{Service, Task, Usage, Volume, VolumeUser};
+use shoal_proto::spec::ServiceMode;
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Storage;
+
+use crate::store::Store;
+use crate::volumes::points::together;
+
+#[derive(Debug, Clone)]
+pub struct Subject {
+    pub chore: Chore,
+    /// `None` for the cluster itself.
+    pub service: Option<Arc<Service>>,
+    /// Key in the service's `Protection`.
+    pub part: String,
+    /// Empty for standby copies.
+    pub target: String,
+    pub data: Data,
+}
+
+#[derive(Debug, Clone)]
+pub enum Data {
+    /// At least one, all on one node, ordered by name.
+    Volumes(Vec<Arc<Volume>>),
+    /// The output of the service's command in this task.
+    Output(Arc<Task>),
+    State,
+    /// The backups of the target.
+    Repository,
+}
+
+fn part_of(slot: u64, node: Option<NodeId>) -> String {
+    match (slot, node) {
+        (0, Some(node)) => node.to_string(),
+        _ => slot.to_string(),
+    }
+}
+
+/// Returns the time of the last backup of a service that has the volume's files, or a dump of them.
+pub fn backed_up_at(store: &Store, volume: &Volume) -> Option<Timestamp> {
+    let of_user = |(service, user): (&Arc<Service>, &VolumeUser)| {
+        let part = part_of(user.slot, Some(volume.node));
+        store
+            .runs(&service.spec.name, &part, Chore::Backup)?
+            .succeeded_at
+    };
+    store.slots_of_volume(volume).filter_map(of_user).max()
+}
+
+impl Subject {
+    /// The backups of services come first.
+    pub fn all(store: &Store) -> Vec<Self> {
+        let services = store.services().filter(|service| !service.pending_delete);
+        let protected = Vec::from_iter(services.filter(|one| !one.spec.backup.is_default()));
+        let mut all = Vec::new();
+        for service in &protected {
+            all.extend(Self::backups_of(store, service));
+        }
+        for service in &protected {
+            all.extend(Self::copies_of(store, service));
+        }
+
+        for (name, target) in store
+            .backup_targets()
+            .filter(|(_, one)| one.node_key.is_some())
+        {
+            let of_cluster = |chore, data| Self {
+                chore,
+                service: None,
+                part: name.clone(),
+                target: name.clone(),
+                data,
+            };
+            all.extend(
+                target
+                    .has_state
+                    .then(|| of_cluster(Chore::Backup, Data::State)),
+            );
+            all.push(of_cluster(Chore::Prune, Data::Repository));
+        }
+        all
+    }
+
+    pub fn backups_of(store: &Store, service: &Arc<Service>) -> Vec<Self> {
+        let spec = &service.spec.backup;
+        let Some(target) = &spec.target else {
+            return Vec::new();
+        };
+        let parts = match spec.command {
+            Some(_) => {
+                Vec::from_iter(tasks(store, service).map(|(part, task)| (part, Data::Output(task))))
+            }
+            None => {
+                Vec::from_iter(slots(store, service).map(|(part, all)| (part, Data::Volumes(all))))
+            }
+        };
+        let subject = |(part, data)| Self {
+            chore: Chore::Backup,
+            service: Some(Arc::clone(service)),
+            part,
+            target: target.clone(),
+            data,
+        };
+        parts.into_iter().map(subject).collect()
+    }
+
+    /// Volumes that tasks connect can only fail over together. The service that asks for the most copies of them has
+    /// the subject.
+    fn copies_of(store: &Store, service: &Arc<Service>) -> Vec<Self> {
+        if service.spec.backup.copies == 0 {
+            return Vec::new();
+        }
+
+        let mut subjects = Vec::new();
+        let mut seen = BTreeSet::new();
+        for (part, own) in slots(store, service) {
+            let group = together(store, &own[0]);
+            let users = group
+                .iter()
+                .flat_map(|volume| store.slots_of_volume(volume));
+            let owner = users
+                .map(|(user, _)| user)
+                .max_by_key(|user| (user.spec.backup.copies, user.id));
+            if owner.is_some_and(|owner| owner.id == service.id) && seen.insert(group[0].id) {
+                subjects.push(Self {
+                    chore: Chore::Copy,
+                    service: Some(Arc::clone(service)),
+                    part,
+                    target: String::new(),
+                    data: Data::Volumes(group),
+                });
+            }
+        }
+        subjects
+    }
+
+    /// Empty for the cluster itself.
+    pub fn service_name(&self) -> &str {
+        self.service
+            .as_ref()
+            .map_or("", |service| &service.spec.name)
+    }
+
+    /// Returns the name for users, which is also restic's host. No service can have the name of the cluster's.
+    pub fn name(&self) -> String {
+        match &self.service {
+            Some(service) => format!("{}.{}", service.spec.name, self.part),
+            None => "cluster".to_owned(),
+        }
+    }
+
+    pub fn spec(&self) -> BackupSpec {
+        let service = self.service.as_ref();
+        service
+            .map(|service| service.spec.backup.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns `None` until the leader has begun a record for the present target.
+    pub fn runs<'a>(&self, store: &'a Store) -> Option<&'a Runs> {
+        let runs = store.runs(self.service_name(), &self.part, self.chore);
+        runs.filter(|runs| runs.target == self.target)
+    }
+
+    pub fn volumes(&self) -> &[Arc<Volume>] {
+        match &self.data {
+            Data::Volumes(volumes) => volumes,
+            _ => &[],
+        }
+    }
+
+    /// Returns the node that has the data; `None` if any manager has it, or if the task has no node.
+    pub fn node(&self) -> Option<NodeId> {
+        match &self.data {
+            Data::Volumes(volumes) => Some(volumes[0].node),
+            Data::Output(task) => task.node_id,
+            Data::State | Data::Repository => None,
+        }
+    }
+}
+
+/// Returns the volumes of each slot. Slots with the same volumes count once.
+fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<Arc<Volume>>)> {
+    let is_stopped = service.spec.mode == ServiceMode::Replicated { replicas: 0 };
+    let mut slots = BTreeMap::<_, Vec<_>>::new();
+    for volume in store.volumes_of_service(&service.spec.name) {
+        for user in volume
+            .users
+            .iter()
+            .filter(|user| *user.service == *service.spec.name)
+        {
+            let has_data =
+                user.usage == Usage::Using || is_stopped && matches!(user.usage, Usage::Vacated(_));
+            if has_data && volume.storage != Storage::Shared {
+                slots
+                    .entry((user.slot, volume.node))
+                    .or_default()
+                    .push(Arc::clone(volume));
+            }
+        }
+    }
+
+    let mut seen = BTreeSet::new();
+    slots
+        .into_iter()
+        .filter_map(move |((slot, node), mut volumes)| {
+            volumes.sort_by(|one, other| one.name.cmp(&other.name));
+            let is_new = seen.insert(Vec::from_iter(volumes.iter().map(|volume| volume.id)));
+            is_new.then(|| (part_of(slot, Some(node)), volumes))
+        })
+}
+
+/// Returns the task of each slot that is furthest on its way to running, or else its last one.
+fn tasks(store: &Store, service: &Service) -> impl Iterator<Item = (String, Arc<Task>)> {
+    let all = store.tasks_of_service(service.id);
+    let mut all = Vec::from_iter(all.filter(|task| task.desired_state < TaskState::Remove));
+    all.retain(|task| task.slot != 0 || task.desired_state <= TaskState::Running);
+    all.sort_by_key(|task| {
+        (
+            task.desired_state <= TaskState::Running,
+            task.status.state == TaskState::Running,
+        )
+    });
+    let keyed = all
+        .into_iter()
+        .map(|task| (part_of(task.slot, task.node_id), Arc::clone(task)));
+    BTreeMap::from_iter(keyed).into_iter()
+}

@@ -1,0 +1,89 @@
+//! Requests about backups and standby copies.
+
+use shoal_proto::backup::{BackupRequest, Location, Target};
+use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Cluster;
+use shoal_proto::time::Timestamp;
+
+use super::name_conflict;
+use crate::backups::{self, records};
+use crate::change::Change;
+use crate::store::Store;
+use crate::validate;
+use crate::volumes::points;
+
+pub(super) fn plan(
+    store: &Store,
+    request: &BackupRequest,
+    now: Timestamp,
+) -> Result<Vec<Change>, Failure> {
+    store.require(Feature::Backups, "backing up volumes")?;
+    match request {
+        BackupRequest::PutTarget { name, target } => put_target(store, name, target),
+        BackupRequest::RemoveTarget(name) => remove_target(store, name),
+        BackupRequest::RelocateTarget { name, location } => Ok(change_cluster(store, |cluster| {
+            if let Some(target) = cluster.backup_targets.get_mut(name) {
+                target.location = location.clone();
+            }
+        })),
+        BackupRequest::Promote { id, node, at } => points::promote(store, *id, *node, *at, now),
+        BackupRequest::Switch { volumes, node, at } => {
+            points::restore(store, volumes, *node, *at, now)
+        }
+        BackupRequest::Note(note) => Ok(Vec::from_iter(records::note(store, note, now))),
+        BackupRequest::Review => Ok(backups::review(store, now)),
+        BackupRequest::Confirm if !store.is_unconfirmed() => Ok(Vec::new()),
+        BackupRequest::Confirm => Ok(change_cluster(store, |cluster| {
+            if let Some(recovery) = &mut cluster.recovery {
+                recovery.is_unconfirmed = false;
+            }
+        })),
+    }
+}
+
+fn change_cluster(store: &Store, change: impl FnOnce(&mut Cluster)) -> Vec<Change> {
+    let changed = store.cluster().map(|cluster| {
+        let mut next = Cluster::clone(cluster);
+        change(&mut next);
+        Change::update(next)
+    });
+    Vec::from_iter(changed)
+}
+
+fn put_target(store: &Store, name: &str, target: &Target) -> Result<Vec<Change>, Failure> {
+    backups::check_confirmed(store)?;
+    validate::dns_name(name)?;
+    backups::calendar(&target.schedule, target, "--schedule")?;
+    if store.backup_target(name).is_some() {
+        return Err(name_conflict("backup target", name));
+    }
+
+    // The retentions of two targets would remove each other's backups.
+    let place = |location: &Location| (location.to_string(), location.node());
+    let mut others = store.backup_targets().filter(|(other, _)| *other != name);
+    if let Some((other, _)) =
+        others.find(|(_, one)| place(&one.location) == place(&target.location))
+    {
+        return Err(Failure::conflict(format!(
+            "the backup target {other} already uses {}",
+            target.location
+        )));
+    }
+
+    Ok(change_cluster(store, |cluster| {
+        cluster
+            .backup_targets
+            .insert(name.to_owned(), target.clone());
+    }))
+}
+
+/// Services may keep the name, so that a target can get new keys or another place. Their backups fail meanwhile.
+fn remove_target(store: &Store, name: &str) -> Result<Vec<Change>, Failure> {
+    if store.backup_targets().all(|(known, _)| known != name) {
+        return Err(backups::no_target(name));
+    }
+    Ok(change_cluster(store, |cluster| {
+        cluster.backup_targets.remove(name);
+    }))
+}

@@ -1,0 +1,72 @@
+//! The targets of backups, and the records of their runs.
+
+use std::sync::Arc;
+
+use shoal_proto::backup::{Chore, Protection, Runs, Target};
+use shoal_proto::id::{NodeId, ProtectionId};
+use shoal_proto::object::Volume;
+use shoal_proto::time::Timestamp;
+
+use super::Store;
+use crate::change::Object;
+
+impl Store {
+    /// Includes the targets that have not passed their test.
+    pub fn backup_targets(&self) -> impl Iterator<Item = (&String, &Target)> {
+        self.cluster()
+            .into_iter()
+            .flat_map(|cluster| &cluster.backup_targets)
+    }
+
+    /// Returns a target that has passed its test.
+    pub fn backup_target(&self, name: &str) -> Option<&Target> {
+        let target = self.cluster()?.backup_targets.get(name);
+        target.filter(|target| target.node_key.is_some())
+    }
+
+    /// Returns the nodes whose folders get the backups of a volume.
+    pub(crate) fn backup_nodes<'a>(
+        &'a self,
+        volume: &'a Volume,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        let names = self
+            .slots_of_volume(volume)
+            .filter_map(|(service, _)| service.spec.backup.target.as_ref());
+        names.filter_map(|name| self.backup_target(name)?.location.node())
+    }
+
+    /// Returns whether the cluster may be a rehearsal of a restore.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.is_unconfirmed())
+    }
+
+    /// The empty name selects the record of the cluster itself.
+    pub fn protection(&self, service: &str) -> Option<&Arc<Protection>> {
+        self.protections.get(&ProtectionId::of(service))
+    }
+
+    pub fn protections(&self) -> impl Iterator<Item = &Arc<Protection>> {
+        self.protections.values()
+    }
+
+    pub fn runs(&self, service: &str, part: &str, chore: Chore) -> Option<&Runs> {
+        self.protection(service)?.parts.get(part)?.runs.get(&chore)
+    }
+
+    pub(super) fn put_protection(&mut self, now: Timestamp, mut record: Protection) {
+        let id = record.id();
+        record.meta = self.meta(now, self.protections.get(&id).map(|old| &old.meta));
+        let after = Arc::new(record);
+        let before = self.protections.insert(id, Arc::clone(&after));
+        self.record(before.map(Object::Protection), Some(after.into()));
+    }
+
+    /// Returns whether the record existed.
+    pub(super) fn delete_protection(&mut self, id: ProtectionId) -> bool {
+        let before = self.protections.remove(&id);
+        before
+            .map(|old| self.record(Some(old.into()), None))
+            .is_some()
+    }
+}

@@ -1,0 +1,294 @@
+//! Backups and standby copies of volumes: their settings, their targets, and the record of their runs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, ProtectionId, VolumeId};
+use crate::object::Meta;
+use crate::spec::ServiceSpec;
+use crate::time::Timestamp;
+
+pub const DEFAULT_IMAGE: &str = "restic/restic:0.18.1";
+pub const DEFAULT_SCHEDULE: &str = "0 2 * * *";
+const DEFAULT_PAUSE: Duration = Duration::from_secs(5);
+const DEFAULT_COPY_PERIOD: Duration = Duration::from_mins(15);
+
+/// The settings of a service. Each `None` selects the default.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupSpec {
+    /// Name of the target; `None` if the service has no backups.
+    pub target: Option<String>,
+    pub schedule: Option<String>,
+    pub keep: Option<Retention>,
+    /// A shell command whose output is saved in place of the volumes.
+    pub command: Option<String>,
+    pub pause: Option<Duration>,
+    /// Number of standby copies.
+    pub copies: u8,
+    pub copy_period: Option<Duration>,
+}
+
+impl BackupSpec {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn pause_limit(&self) -> Duration {
+        self.pause.unwrap_or(DEFAULT_PAUSE)
+    }
+
+    pub fn copy_every(&self) -> Duration {
+        self.copy_period.unwrap_or(DEFAULT_COPY_PERIOD)
+    }
+}
+
+/// Numbers of the latest days, weeks and months of which the last backup stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    pub days: u16,
+    pub weeks: u16,
+    pub months: u16,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self {
+            days: 7,
+            weeks: 4,
+            months: 6,
+        }
+    }
+}
+
+impl Retention {
+    pub const SYNTAX: &str = "numbers of days, weeks and months, such as 7d,4w,6m";
+
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut counts = [None; 3];
+        for item in text.to_ascii_lowercase().split(',').map(str::trim) {
+            let unit = "dwm".find(item.chars().last()?)?;
+            let count = item[..item.len() - 1].parse().ok()?;
+            if counts[unit].replace(count).is_some() {
+                return None;
+            }
+        }
+        let [days, weeks, months] = counts.map(|count| count.unwrap_or(0));
+        (days.max(weeks).max(months) > 0).then_some(Self {
+            days,
+            weeks,
+            months,
+        })
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}d,{}w,{}m", self.days, self.weeks, self.months)
+    }
+}
+
+/// A password or key, which no log shows.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Hidden(String);
+
+impl Hidden {
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Hidden {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("hidden")
+    }
+}
+
+/// The place of a repository of restic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Location {
+    S3 {
+        /// As restic reads it after `s3:`.
+        url: String,
+        /// Empty if restic asks the server.
+        region: String,
+        key_id: Hidden,
+        key: Hidden,
+    },
+    Folder {
+        path: String,
+        /// `None` if all nodes share the folder.
+        node: Option<NodeId>,
+    },
+}
+
+impl Location {
+    /// Returns the only node that reaches the repository; `None` if all do.
+    pub const fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::Folder { node, .. } => *node,
+            Self::S3 { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::S3 { url, .. } => write!(f, "s3:{url}"),
+            Self::Folder { path, .. } => f.write_str(path),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    pub location: Location,
+    /// Has restic's pinned image. As a spec, it gets its copies on the nodes as the image of a service does.
+    pub restic: Arc<ServiceSpec>,
+    /// The user's password. It also seals the cluster's state, so no worker gets it.
+    pub password: Hidden,
+    /// A second password of the repository, for the nodes.
+    pub node_password: Hidden,
+    /// Id of the repository's key for `node_password`; `None` until the target has passed its test.
+    pub node_key: Option<String>,
+    /// The default of its services, and the schedule of the cluster's state.
+    pub schedule: String,
+    /// `None` selects UTC.
+    pub time_zone: Option<String>,
+    pub keep: Retention,
+    pub has_state: bool,
+}
+
+/// The runs for one service, or for the cluster's state. It outlasts its service, which may be deployed again.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protection {
+    pub meta: Meta,
+    /// Empty for the cluster itself.
+    pub service: String,
+    /// By the number of the slot, or by the node of a global service. The cluster has one part for each target.
+    pub parts: BTreeMap<String, Part>,
+}
+
+impl Protection {
+    pub fn id(&self) -> ProtectionId {
+        ProtectionId::of(&self.service)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Part {
+    pub runs: BTreeMap<Chore, Runs>,
+    /// No scheduled run pauses the tasks before this time.
+    pub rests_until: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Chore {
+    Backup,
+    /// Updates the standby copies.
+    Copy,
+    /// Removes the backups of a target that no retention keeps.
+    Prune,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Runs {
+    /// The target to which the other fields refer; empty for standby copies.
+    pub target: String,
+    /// Time from which the schedule counts until the first success.
+    pub since: Timestamp,
+    /// Time of the data of the last success; `None` if there was none.
+    pub succeeded_at: Option<Timestamp>,
+    /// Size of that data.
+    pub bytes: u64,
+    /// `None` unless the last run has failed.
+    pub failure: Option<FailedRuns>,
+    pub is_late: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedRuns {
+    pub at: Timestamp,
+    pub reason: String,
+    /// Number of failures in a row.
+    pub count: u32,
+    /// Whether the point has failed, and not its way to another place.
+    pub is_of_point: bool,
+}
+
+/// Needs `Feature::Backups`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupRequest {
+    /// Adds a target, or replaces one that has not passed its test.
+    PutTarget {
+        name: String,
+        target: Box<Target>,
+    },
+    RemoveTarget(String),
+    /// Names the place from which the cluster was restored, which may differ from that in the backup.
+    RelocateTarget {
+        name: String,
+        location: Location,
+    },
+    /// Makes the newest standby copy of a volume the current one, with the other volumes of its tasks.
+    Promote {
+        id: VolumeId,
+        node: NodeId,
+        /// Time of the copy, which the user has accepted.
+        at: Timestamp,
+    },
+    /// Ends the caution of a cluster that was restored from a target.
+    Confirm,
+    /// Makes the data that a node has restored the current one. Not part of the user API, like all that follow.
+    Switch {
+        /// A volume with an unknown id is created.
+        volumes: BTreeMap<VolumeId, String>,
+        node: NodeId,
+        at: Timestamp,
+    },
+    Note(Box<RunNote>),
+    /// Stores what the passing of time and changes of services and nodes mean for the records and the standbys.
+    Review,
+}
+
+/// The end of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunNote {
+    pub service: String,
+    pub part: String,
+    pub chore: Chore,
+    pub target: String,
+    /// Time for which the tasks were frozen.
+    pub pause: Duration,
+    pub has_point_failed: bool,
+    /// The time and the size of the data, or the reason of the failure.
+    pub result: Result<(Timestamp, u64), String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_names_each_unit_at_most_once() {
+        let parsed = |text| Retention::parse(text).map(|keep| keep.to_string());
+        assert_eq!(parsed("7d,4w,6m").as_deref(), Some("7d,4w,6m"));
+        assert_eq!(parsed("12M, 30d").as_deref(), Some("30d,0w,12m"));
+        for bad in ["", "7", "d", "0d", "1d,2d", "1y", "-1d", "7d,", "7é"] {
+            assert_eq!(parsed(bad), None, "{bad}");
+        }
+    }
+}

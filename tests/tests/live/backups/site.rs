@@ -1,0 +1,188 @@
+//! A site comes back from S3 after the loss of all its machines, by the commands of the manual.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use shoal_tests::backups::RESTIC;
+use shoal_tests::command::{Process, command, run};
+use shoal_tests::lab::{Lab, binary};
+use shoal_tests::postgres::Postgres;
+use shoal_tests::servers::backup_tool;
+use shoal_tests::wait::until;
+
+use super::refused;
+use crate::volumes::{contains, shoal, until_said};
+
+const KEYS: &str = "AWS_ACCESS_KEY_ID=shop\nAWS_SECRET_ACCESS_KEY=the-secret-of-s3\n";
+const EXAMPLE: &str = "s3:https://s3.example.com/shop";
+
+/// Serves the buckets in `folder` on `m1`. Returns the server, and the location of a bucket.
+fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
+    let address = format!("{}:9000", lab.address("m1")?);
+    let server = command(&binary(), &["lab", "run", "--name", &lab.name, "m1", "--"])
+        .args([
+            &backup_tool("rclone")?,
+            "serve",
+            "s3",
+            "--config=",
+            "--quiet",
+            "--addr",
+            &address,
+        ])
+        .args(["--auth-key", "shop,the-secret-of-s3"])
+        .arg(folder)
+        .spawn()
+        .map(Process)?;
+    until(30, "S3 answers", || {
+        lab.on("m1", &["curl", "-s", &address])?.ok().map(drop)
+    })?;
+    Ok((server, format!("s3:http://{address}/shop")))
+}
+
+/// Returns the commands of the guide, without the word `shoal` and without comments.
+fn guide() -> anyhow::Result<Vec<String>> {
+    let page =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/docs/operate/volume-backups.md");
+    let page = fs::read_to_string(page)?;
+    let (_, section) = page
+        .split_once("## Bring a whole site back")
+        .context("no guide")?;
+    let block = section.split("```").nth(1).context("no commands")?;
+    let commands = block
+        .lines()
+        .filter_map(|line| line.split(" #").next()?.strip_prefix("shoal "));
+    Ok(commands.map(str::to_owned).collect())
+}
+
+fn files_of(folder: &Path) -> anyhow::Result<String> {
+    run(
+        "find",
+        &[
+            &folder.display().to_string(),
+            "-type",
+            "f",
+            "-printf",
+            "%P %s %T@\n",
+        ],
+    )?
+    .ok()
+}
+
+#[test]
+fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
+    let safe = tempfile::tempdir()?;
+    let buckets = safe.path().join("buckets");
+    fs::create_dir(&buckets)?;
+    let keys = safe.path().join("s3.env").display().to_string();
+    fs::write(&keys, KEYS)?;
+
+    let lab = Lab::up("backup-site", 1, 1)?;
+    let (server, location) = serve_s3(&lab, &buckets)?;
+    let flags = lab.prepare_backups()?;
+    shoal(
+        &lab,
+        &format!(
+            "backup target add {flags} --keys-file {keys} --password-saved offsite {location}"
+        ),
+    )?;
+    let postgres = Postgres::start(&lab, 1, "")?;
+    postgres.query("create table orders as select 'book' as item")?;
+    shoal(&lab, "node update --label-add disk=fast w1")?;
+    // Under this affinity, the task would start empty as soon as its former node is removed.
+    shoal(
+        &lab,
+        "service update -d --backup offsite --volume-affinity preferred --constraint-add node.labels.disk==fast db",
+    )?;
+    lab.load_image(&["m1"])?;
+    let job = [
+        "--mode",
+        "replicated-job",
+        "-l",
+        "shoal.schedule=* * * * * *",
+        "page:1",
+        "true",
+    ];
+    lab.docker(
+        "m1",
+        &[&["service", "create", "-d", "--name", "mail"][..], &job].concat(),
+    )?
+    .ok()?;
+    contains(
+        &shoal(&lab, "backup run")?,
+        &["db.1: saved", "cluster: saved"],
+    )?;
+    drop((postgres, server));
+    lab.down()?;
+
+    let lab = Lab::up_with("backup-site", 1, 1, &["--no-cluster"])?;
+    let (server, location) = serve_s3(&lab, &buckets)?;
+    lab.prepare_backups()?;
+    let saved = files_of(&buckets)?;
+    let [restore, join, volumes, confirm] = <[String; 4]>::try_from(guide()?)
+        .ok()
+        .context("not four commands")?;
+    let restore = restore
+        .replace(EXAMPLE, &location)
+        .replace("backup.key", &format!("{}/backup.key", lab.dir()))
+        .replace("s3.env", &keys);
+    let told = shoal(&lab, &format!("{restore} --image {RESTIC}"))?;
+    contains(&told, &["1 volumes wait", "hold the real secrets"])?;
+
+    ensure!(join.starts_with("swarm join --token"));
+    let join = told
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("shoal swarm join"));
+    lab.own_cli(
+        "w1",
+        &format!("swarm join{}", join.context("no command to join")?),
+    )?
+    .ok()?;
+    until_said(
+        &lab,
+        "node ls -f role=worker --format {{.Hostname}},{{.Status}}",
+        "w1,Ready",
+    )?;
+    until_said(
+        &lab,
+        "service ps --no-trunc db",
+        "shoal backup restore --all",
+    )?;
+    contains(&shoal(&lab, &volumes)?, &["rows: restored on w1"])?;
+    until(90, "the database has its rows", || {
+        let words = [
+            "-H",
+            &lab.socket("m1"),
+            "service",
+            "exec",
+            "db",
+            "psql",
+            "-h",
+            "/data",
+            "-U",
+            "postgres",
+            "-Atc",
+            "table orders",
+        ];
+        contains(&run(&binary(), &words)?.ok()?, &["book"])
+    })?;
+
+    contains(&lab.own_cli("m1", "doctor")?.out, &["restore-unconfirmed"])?;
+    contains(&refused(&lab, "backup run")?, &["changes no backup"])?;
+    ensure!(files_of(&buckets)? == saved);
+    let jobs = || {
+        Ok::<_, anyhow::Error>(
+            lab.ok("m1", "ps -aq -f name=mail")? + &lab.ok("w1", "ps -aq -f name=mail")?,
+        )
+    };
+    ensure!(jobs()?.is_empty());
+
+    shoal(&lab, &confirm)?;
+    until(90, "the job runs", || {
+        ensure!(!jobs()?.is_empty());
+        Ok(())
+    })?;
+    contains(&shoal(&lab, "backup run db")?, &["db.1: saved"])?;
+    drop(server);
+    lab.down()
+}
