@@ -8,17 +8,37 @@ passed=0 failed=0 skips=()
 # dependencies, and cargo would compile everything again.
 whole() { SHOAL_NO_PIE=1 RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --locked; }
 
-build() {
+need_units() {
   need_compilers
   # A unit test compares the order of versions with this library of pip.
   need python3-packaging
   # rsync judges the copies of volumes, and Python writes to their mapped files.
   need rsync python3
+}
+
+build() {
+  need_units
   say "build"
   whole build --all-targets
   # The debug build shares its parts with the tests, and it stops when a number overflows.
   SHOAL_BINARY=$(realpath "${SHOAL_BINARY:-$(target_folder)/debug/shoal}")
   export SHOAL_BINARY
+}
+
+# Builds the tests while their packages are installed, and starts a command beside both: prepare_live COMMAND...
+prepare_live() {
+  local installing
+  need_root "the live tests"
+  need_units
+  cargo fetch --locked --quiet
+  mkdir -p "$(target_folder)"
+  "$@"
+  need_live &
+  installing=$!
+  build
+  wait "$installing"
+  # Everything is there now, but the variables were set in another process.
+  need_live
 }
 
 # Runs a command as one test: step NAME COMMAND...
@@ -66,6 +86,8 @@ skip_the_impossible() {
     skip "needs syft, which only micromamba installs" 'test(::with_syft_)'
   [ -n "${SHOAL_TRAEFIK:-}" ] ||
     skip "needs Traefik, which only micromamba installs" 'test(::with_traefik_)'
+  [ -n "${SHOAL_RESTIC:-}" ] ||
+    skip "needs restic and rclone, which only micromamba installs" 'binary(live) & test(/^backups::/) - test(::standby::)'
   criu check >/dev/null 2>&1 ||
     skip "'criu check' fails on this kernel" 'test(daemon::checkpoint::) - test(need_experimental_mode)'
   [ -e $cgroup_v2 ] ||
