@@ -1,14 +1,14 @@
 //! Points that are no copies of volumes: the output of a command, and the cluster's state with its images.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use sha2::{Digest, Sha256};
 use shoal_copier::{Reserve, require_room};
 use shoal_engine::container::OutputKind;
+use shoal_engine::image::digest::Hasher;
 use shoal_engine::model::{ExecCreate, ExecStart};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::extension::backups::BACKUP_COMMAND;
@@ -38,13 +38,9 @@ pub fn archive_of(image: &str, digest: &str) -> String {
 /// Returns the SHA-256 of a file. Blocks.
 pub fn digest_of(path: &Path) -> io::Result<String> {
     let mut file = io::BufReader::with_capacity(1 << 20, std::fs::File::open(path)?);
-    let mut hash = Sha256::new();
-    while let piece @ [_, ..] = file.fill_buf()? {
-        hash.update(piece);
-        let length = piece.len();
-        file.consume(length);
-    }
-    Ok(Vec::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}"))).concat())
+    let mut hasher = Hasher::new();
+    io::copy(&mut file, &mut hasher)?;
+    Ok(hasher.finish().hex())
 }
 
 fn unwritable(error: io::Error) -> Failure {

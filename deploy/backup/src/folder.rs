@@ -43,9 +43,12 @@ pub(crate) async fn mark(path: &str, token: &str, writes: bool) -> Result<(), Fa
     )))
 }
 
+pub(crate) fn is_key_id(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 fn is_key_file(name: &str) -> bool {
-    let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    name == "config" || name.strip_prefix("keys/").is_some_and(is_id)
+    name == "config" || name.strip_prefix("keys/").is_some_and(is_key_id)
 }
 
 /// Adds the missing files, and returns all. A manager can thus make the keys for a folder on a worker.

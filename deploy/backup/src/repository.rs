@@ -12,7 +12,7 @@ use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-use crate::folder::make_folder;
+use crate::folder::{is_key_id, make_folder};
 use crate::job::Job;
 use crate::order::{Outcome, Repository, Saved};
 use crate::restic::{self, Call, DATA, Exit, LOCKED, NEW_PASSWORD};
@@ -91,10 +91,9 @@ impl<'a> Restic<'a> {
         call.arguments.push(NEW_PASSWORD.to_owned());
         call.new_password = Some(node_password);
         let output = self.output(&call).await?;
-        let is_id =
-            |word: &&str| word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let id = output.split_whitespace().find(is_id).map(str::to_owned);
-        id.ok_or_else(|| Failure::unavailable("restic has not named the new key"))
+        let id = output.split_whitespace().find(|word| is_key_id(word));
+        id.map(str::to_owned)
+            .ok_or_else(|| Failure::unavailable("restic has not named the new key"))
     }
 
     pub(crate) async fn save(
@@ -147,11 +146,8 @@ impl<'a> Restic<'a> {
         data: Vec<(&str, &Path)>,
     ) -> Result<(), Failure> {
         self.job.begin("restoring and verifying");
-        let mut call = Call::of("restore --json --no-lock --sparse --verify");
-        call.arguments
-            .extend([format!("{snapshot}:{DATA}"), format!("--target={DATA}")]);
-        call.arguments
-            .extend(data.iter().map(|(name, _)| format!("--include=/{name}")));
+        let names = Vec::from_iter(data.iter().map(|(name, _)| *name));
+        let mut call = restore_call("--sparse --verify", snapshot, &names);
         call.data = data;
         call.writes_data = true;
         self.output(&call).await.map(drop)
@@ -165,11 +161,7 @@ impl<'a> Restic<'a> {
         }
 
         self.job.begin("measuring the backup");
-        let mut call = Call::of("restore --json --no-lock --dry-run");
-        call.arguments
-            .extend([format!("{snapshot}:{DATA}"), format!("--target={DATA}")]);
-        call.arguments
-            .extend(names.iter().map(|name| format!("--include=/{name}")));
+        let call = restore_call("--dry-run", snapshot, names);
         let output = self.output(&call).await?;
         let mut lines = output
             .lines()
@@ -218,6 +210,15 @@ impl<'a> Restic<'a> {
         }
         Ok(())
     }
+}
+
+fn restore_call<'a>(flags: &str, snapshot: &str, names: &[&str]) -> Call<'a> {
+    let mut call = Call::of(&format!("restore --json --no-lock {flags}"));
+    call.arguments
+        .extend([format!("{snapshot}:{DATA}"), format!("--target={DATA}")]);
+    call.arguments
+        .extend(names.iter().map(|name| format!("--include=/{name}")));
+    call
 }
 
 fn check_version(output: &str, image: &str) -> Result<(), Failure> {

@@ -13,6 +13,7 @@ use crate::client::escape;
 use crate::context::Context;
 use crate::exit::Failures;
 use crate::listing::{Listing, Row, row};
+use crate::volume::cluster::size;
 use crate::{human, parse};
 
 /// Back up volumes and the cluster's state, and restore them
@@ -225,10 +226,7 @@ fn backup_row(backup: &Backup) -> Row {
         ("CreatedAt", to_the_second(&backup.created_at)),
         ("Of", human::printable(&of)),
         ("Volumes", human::printable(&backup.volumes.join(", "))),
-        (
-            "Size",
-            human::decimal_size3(backup.size_bytes.cast_signed()),
-        ),
+        ("Size", size(backup.size_bytes)),
         ("Target", backup.target.clone()),
     ])
 }

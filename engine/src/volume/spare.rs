@@ -8,7 +8,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use shoal_proto::error::Failure;
 use shoal_proto::id::VolumeId;
 use shoal_proto::time::Timestamp;
@@ -22,7 +21,7 @@ use super::{COPIER, Description, Known, Progress, REPLACED, Record, VolumeStore,
 /// Leaves room for the end of a name that is set aside.
 const LONGEST_STEM: usize = 200;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// The copy that restic and other nodes read, or that receives from another node.
     Shadow,

@@ -133,9 +133,7 @@ impl Copies<'_> {
         }
         Ok(())
     }
-}
 
-impl Copies<'_> {
     fn outgoing(&self, name: &str, known: Known) -> Outgoing {
         Outgoing {
             data: self.inner.data_path(name),

@@ -133,13 +133,13 @@ impl VolumeStore {
         folders.into_values().chain(mounted).collect()
     }
 
-    /// Returns the copies with local data by their folders, and the volumes that mount a file system.
     /// Returns the copies that a pass writes to, without their sizes.
     pub fn copies_in_work(&self) -> Vec<CopyUsage> {
         let copies = self.unmeasured().0.into_values();
         copies.filter(|copy| copy.progress.is_some()).collect()
     }
 
+    /// Returns the copies with local data by their folders, and the volumes that mount a file system.
     fn unmeasured(&self) -> (BTreeMap<String, CopyUsage>, Vec<CopyUsage>) {
         let copies = self.inner.copies();
         let mut folders = BTreeMap::new();

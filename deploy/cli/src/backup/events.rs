@@ -5,6 +5,7 @@ use shoal_api_types::BackupEvent;
 use crate::client::Request;
 use crate::client::stream::each_document;
 use crate::exit::fail;
+use crate::volume::cluster::size;
 use crate::{human, output};
 
 /// Prints results to standard output, and progress to standard error. Steps of ten percent keep logs short.
@@ -40,7 +41,6 @@ pub(crate) async fn follow(request: Request<'_>) -> anyhow::Result<()> {
 }
 
 fn progress(event: &BackupEvent) -> String {
-    let size = |bytes: u64| human::decimal_size3(bytes.cast_signed());
     let step = &event.step;
     match (event.done_bytes, event.total_bytes) {
         (..1_000_000, 0) => step.clone(),

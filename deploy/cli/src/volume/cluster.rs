@@ -48,7 +48,7 @@ pub(crate) async fn explained<T>(
     answer
 }
 
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     human::decimal_size3(bytes.cast_signed())
 }
 

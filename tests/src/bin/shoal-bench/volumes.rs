@@ -22,7 +22,7 @@ const SETS: [(&str, u32, u64); 3] = [
 ];
 
 /// Every pass reads the files that are younger than a minute. Most files of a real volume are older.
-pub(crate) const AGE: Duration = Duration::from_secs(62);
+const AGE: Duration = Duration::from_secs(62);
 
 /// Runs the unpacked sshd of `$1` with the keys in `$2` on the address `$3`. Its user and its folders exist
 /// only in its own mount namespace.
