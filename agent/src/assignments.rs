@@ -3,39 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::assignment::{
-    AssignmentItem, AssignmentKey, AssignmentSet, NetworkRecord, PublishedRecord, ServiceRecord,
-};
-use shoal_proto::encryption::PeerRecord;
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
+use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{
-    AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
-};
+use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, TaskId, VolumeId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
 use shoal_proto::volume::VolumeRecord;
 
-use crate::endpoints::{Endpoints, EndpointsByNetwork};
+use crate::contents::Contents;
 use crate::executor::Dependencies;
 
 /// The state of the cluster networks, as far as this node needs it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkView {
     /// The routing mesh, and the networks of this node's tasks and attached containers.
-    pub networks: BTreeMap<NetworkId, NetworkEntry>,
+    pub networks: BTreeMap<NetworkId, ClusterNetwork>,
     /// Ports that services publish on the routing mesh.
-    pub published: BTreeMap<ServiceId, PublishedRecord>,
+    pub published: Published,
     /// Network attachments of this node's containers that belong to no task.
     pub attachments: BTreeMap<AttachmentId, Arc<Attachment>>,
-}
-
-/// One network with its endpoints and services.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NetworkEntry {
-    pub record: NetworkRecord,
-    pub endpoints: Endpoints,
-    pub services: BTreeMap<ServiceId, ServiceRecord>,
-    /// The nodes of an encrypted network, this one included.
-    pub peers: BTreeMap<NodeId, PeerRecord>,
 }
 
 /// Changes that one message made to the assignment set.
@@ -47,7 +33,7 @@ pub struct Changed {
     pub gone: Vec<TaskId>,
     /// Whether the state of the networks changed.
     pub networks: bool,
-    /// Networks that are newly assigned to this node.
+    /// Networks that are newly assigned to this node, or have a new record: a task may need their new subnet.
     pub new_networks: Vec<NetworkId>,
     /// Whether a record of a volume changed.
     pub volumes: bool,
@@ -88,9 +74,9 @@ pub struct Assignments {
     sequence: u64,
     /// Latest store version that this node has received from any manager.
     version: u64,
-    /// Everything but the endpoints.
+    /// Everything but the contents of networks.
     items: BTreeMap<AssignmentKey, AssignmentItem>,
-    endpoints: EndpointsByNetwork,
+    contents: Contents,
     /// Whether a complete set only adds and changes items, because the manager may have lost some.
     pub(crate) keeps_missing: bool,
 }
@@ -132,8 +118,10 @@ impl Assignments {
                 .filter(|key| !self.keeps_missing && !kept.contains(key))
                 .copied()
                 .collect();
-            if !Flaw::StaleEndpoints.is_planted() {
-                self.endpoints = EndpointsByNetwork::default();
+            if self.keeps_missing {
+                self.contents.clear_endpoints();
+            } else if !Flaw::StaleEndpoints.is_planted() {
+                self.contents = Contents::default();
             }
             changed.networks = true;
         }
@@ -149,11 +137,7 @@ impl Assignments {
     }
 
     fn remove(&mut self, key: AssignmentKey, changed: &mut Changed) {
-        let existed = match key {
-            AssignmentKey::Endpoint(network, owner) => self.endpoints.remove(network, owner),
-            _ => self.items.remove(&key).is_some(),
-        };
-        if !existed {
+        if !self.contents.remove(key) && self.items.remove(&key).is_none() {
             return;
         }
 
@@ -166,10 +150,10 @@ impl Assignments {
     }
 
     fn put(&mut self, item: AssignmentItem, changed: &mut Changed) {
-        if let AssignmentItem::Endpoint(record) = item {
-            changed.networks |= self.endpoints.put(record);
-            return;
-        }
+        let item = match self.contents.put(item) {
+            Ok(is_new) => return changed.networks |= is_new,
+            Err(other) => other,
+        };
 
         let key = item.key();
         if self.items.get(&key) == Some(&item) {
@@ -180,7 +164,7 @@ impl Assignments {
             AssignmentKey::Task(id) => changed.tasks.push(id),
             AssignmentKey::Volume(_) => changed.volumes = true,
             AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
-            AssignmentKey::Network(id) if !self.items.contains_key(&key) => {
+            AssignmentKey::Network(id) => {
                 changed.networks = true;
                 changed.new_networks.push(id);
             }
@@ -249,43 +233,21 @@ impl Assignments {
 
     /// Returns the part of the assignment set that concerns networks.
     pub fn network_view(&self) -> NetworkView {
-        let mut view = NetworkView::default();
-
-        // The items are ordered by key, and networks come first. So the view already contains the
-        // network to which a service or a peer belongs.
+        let mut view = NetworkView {
+            published: self.contents.published.clone(),
+            ..NetworkView::default()
+        };
         for item in self.items.values() {
             match item {
                 AssignmentItem::Network(record) => {
-                    let entry = NetworkEntry {
-                        record: record.clone(),
-                        endpoints: self.endpoints.of(record.id),
-                        services: BTreeMap::new(),
-                        peers: BTreeMap::new(),
-                    };
-                    view.networks.insert(record.id, entry);
-                }
-                AssignmentItem::Service(service) => {
-                    if let Some(entry) = view.networks.get_mut(&service.network) {
-                        entry.services.insert(service.service, service.clone());
-                    }
-                }
-                AssignmentItem::Peer(peer) => {
-                    if let Some(entry) = view.networks.get_mut(&peer.network) {
-                        entry.peers.insert(peer.node, *peer);
-                    }
-                }
-                AssignmentItem::Published(published) => {
-                    view.published.insert(published.service, published.clone());
+                    view.networks
+                        .insert(record.id, self.contents.network(record));
                 }
                 AssignmentItem::Attachment(attachment) => {
                     view.attachments
                         .insert(attachment.id, Arc::clone(attachment));
                 }
-                AssignmentItem::Secret(_)
-                | AssignmentItem::Config(_)
-                | AssignmentItem::Task(_)
-                | AssignmentItem::Volume(_)
-                | AssignmentItem::Endpoint(_) => {}
+                _ => {}
             }
         }
 

@@ -30,6 +30,7 @@ pub(crate) async fn hello(
         description: codec::encode(&description).into(),
         reads_packed: true,
         reads_parts: true,
+        reads_compact: true,
         seen_version: 0,
     })
 }

@@ -13,8 +13,8 @@
 pub mod agent;
 pub mod assignments;
 mod attachments;
+mod contents;
 mod description;
-pub mod endpoints;
 pub mod executor;
 mod heartbeat;
 mod images;

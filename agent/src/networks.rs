@@ -5,7 +5,7 @@
 //! New states may arrive while the engine applies an earlier one. Only the latest of them is
 //! applied next; the others are skipped.
 //!
-//! Before a task starts, it waits until its networks have been applied once. It does not wait for
+//! Before a task starts, it waits until the records of its networks have been applied. It does not wait for
 //! later changes of these networks, such as new endpoints on other nodes. A network that was
 //! removed and assigned again counts as new, because its removal may still be in progress.
 

@@ -136,15 +136,13 @@ pub(crate) async fn run<E: Executor>(
 ) -> Result<(), SessionError> {
     let described = description::hello(&**context.executor, context.options).await;
     let hello = described.map_err(SessionError::Describe)?;
-    let mut client = DispatcherClient::new(CallFormat::first(context.options.level).on(channel))
-        .max_decoding_message_size(64 * 1024 * 1024);
+    let channel = CallFormat::first(context.options.level).on(channel);
+    let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     send(&sender, context.first_message(&hello)).await?;
     let mut heartbeats = Heartbeats::new();
-    let greeting = open(
-        &mut client,
-        heartbeats.add_to(ReceiverStream::new(receiver)),
-    );
+    let outgoing = heartbeats.add_to(ReceiverStream::new(receiver));
+    let greeting = open(&mut client, outgoing);
     let greeted = context.until.run_until_cancelled(greeting).await;
     let Some(mut incoming) = greeted.transpose()? else {
         return Ok(());
@@ -153,6 +151,7 @@ pub(crate) async fn run<E: Executor>(
     context.current_manager.send_replace(Some(client.clone()));
     let mut subscriptions = Subscriptions::new(Arc::clone(context.executor), client.clone());
     heartbeats.watch(&client);
+    let mut reader = shoal_proto::compact::Reader::default();
     let mut parts = Parts::default();
     let executor = Arc::clone(context.executor);
     let following = description::follow(executor, context.options.clone(), hello, sender.clone());
@@ -190,11 +189,12 @@ pub(crate) async fn run<E: Executor>(
                     Some(FromManager::Assignments(bytes)) => {
                         apply(context.worker, &sender, codec::decode(&bytes)?).await?;
                     }
-                    Some(FromManager::Packed(mut packed)) => {
-                        if !context.executor.needs_network_contents() {
-                            packed.parts.clear();
-                        }
+                    Some(FromManager::Packed(packed)) => {
                         apply(context.worker, &sender, packed::unpack(&packed)?).await?;
+                    }
+                    Some(FromManager::Compact(mut compact)) => {
+                        compact.parts.retain(|_| context.executor.needs_network_contents());
+                        apply(context.worker, &sender, reader.read(&compact)?).await?;
                     }
                     Some(FromManager::StatusesAccepted(number)) => outbox.accepted(number),
                     Some(FromManager::SubscribeLogs(subscription)) => {

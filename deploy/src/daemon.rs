@@ -151,6 +151,7 @@ fn describer(engine: Engine) -> Dump {
 /// Checks everything that the options name, and prints that it is valid.
 fn validate(settings: &Settings) -> anyhow::Result<()> {
     check_options(settings)?;
+    shoal_engine::network::check_existing_bridge(&settings.engine.local_networks)?;
     for text in &settings.warnings {
         eprintln!("WARNING: {text}");
     }

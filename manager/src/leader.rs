@@ -158,6 +158,7 @@ impl Inner {
 
         let mut states = self.raft.cell().subscribe();
         let mut planner = Planner::new();
+        let mut ids = shoal_proto::id::TaskSeries::new(self.entropy());
         let mut thread = WorkThread::default();
         let leading_since = Instant::now();
         // An earlier leader may have had a wrong clock.
@@ -185,14 +186,13 @@ impl Inner {
             planned_at = now;
             planner.set_tenure(leading_since.elapsed());
             let store = self.store();
-            let mut ids = self.entropy();
             let planned = thread.run(move || {
                 let began = Instant::now();
                 let plan = planner.plan(&store, now, &mut ids);
-                (planner, plan, began.elapsed())
+                (planner, ids, plan, began.elapsed())
             });
             let (plan, took): (Plan, Duration);
-            (planner, plan, took) = match planned.await {
+            (planner, ids, plan, took) = match planned.await {
                 Ok(planned) => planned,
                 Err(error) => return PassError::Planner(error.to_string()),
             };

@@ -523,7 +523,8 @@ impl Inner {
             raft_id: self.raft.id(),
             addr: self.advertise_addr(),
         };
-        let networks = initial_networks(&mut self.entropy(), &spec.pools, &spec.routed);
+        let avoided = [&spec.routed[..], &spec.cluster.excluded_subnets].concat();
+        let networks = initial_networks(&mut self.entropy(), &spec.pools, &avoided);
         let cluster = Cluster {
             id: self.identity().cluster_id(),
             spec: spec.cluster,

@@ -124,6 +124,19 @@ pub struct NetworkRecord {
     pub attachable: bool,
     /// Address of this node on the routing mesh; `None` for other networks.
     pub node_address: Option<Ipv4Addr>,
+    /// Lost nodes on which a container may still use an address that the cluster has taken back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_owners: Vec<FormerOwner>,
+}
+
+/// A container on a lost node whose packets must be dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerOwner {
+    pub task: TaskId,
+    pub addr: Ipv4Addr,
+    pub node: NodeId,
+    /// Source of the node's VXLAN packets. On an encrypted network, this is its address inside the tunnel.
+    pub sender: IpAddr,
 }
 
 impl NetworkRecord {
@@ -165,11 +178,14 @@ pub struct EndpointRecord {
     /// container, and empty for a node.
     pub name: String,
     /// Additional DNS names: the aliases of an attached container, or the short id and the host name
-    /// of a running task's container.
+    /// of a started task's container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
     /// Whether the endpoint receives traffic: the task is running and is not being stopped.
     pub serving: bool,
+    /// Whether `tasks.<service>` names the task although it is not healthy yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listed_early: bool,
     /// Whether the managers have given up the task because its node is down. Its connections are reset.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
@@ -177,6 +193,32 @@ pub struct EndpointRecord {
     /// its service has now. This happens only during an update.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_ports: Vec<PortConfig>,
+}
+
+impl EndpointRecord {
+    /// Returns an endpoint without names that receives no traffic, on a node whose address is not known.
+    pub const fn new(
+        network: NetworkId,
+        owner: EndpointOwner,
+        addr: Ipv4Addr,
+        node: NodeId,
+    ) -> Self {
+        Self {
+            network,
+            owner,
+            addr,
+            node,
+            node_addr: None,
+            answers_probes: false,
+            service: None,
+            name: String::new(),
+            aliases: Vec::new(),
+            serving: false,
+            listed_early: false,
+            lost: false,
+            former_ports: Vec::new(),
+        }
+    }
 }
 
 /// A service on a network.

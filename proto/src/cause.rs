@@ -23,7 +23,12 @@ pub enum Cause {
     Evicted,
     /// The kernel has killed the container for lack of memory.
     OutOfMemory,
+    /// A network of the task is full, cannot grow, and has no task that is stopping.
+    NoAddress,
 }
+
+/// Time for which a task may have [`Cause::NoAddress`] before its deployment fails.
+pub const ADDRESS_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
 
 impl TaskStatus {
     /// Returns the cause of the task's trouble. Agents and stores below level 3 have only texts, which are

@@ -62,6 +62,11 @@ pub enum ControlRequest {
     CreateNetwork(Box<NetworkSpec>),
     /// Removes a network that is not in use.
     RemoveNetwork(NetworkId),
+    /// Gives an overlay network further IPv4 subnets.
+    AddSubnets {
+        id: NetworkId,
+        subnets: Vec<ipnet::Ipv4Net>,
+    },
     CreateSecret(SecretSpec),
     /// Updates the labels of a secret.
     UpdateSecret {

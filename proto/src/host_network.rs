@@ -40,6 +40,10 @@ pub struct HostNetwork {
     pub mtu: Option<u32>,
     /// Networks to which the host has routes, apart from default routes and those of its containers.
     pub subnets: Vec<Ipv4Net>,
+    /// Further private networks: those of the host's bridges, and those with which it or its containers have had
+    /// connections during the last day. `None` until the node has reported them at level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contacted: Option<Vec<Ipv4Net>>,
     /// Nodes that overlay traffic of this node does not reach, or not in full size.
     pub faulty_paths: BTreeMap<NodeId, PathFault>,
     /// Nodes that the traffic of encrypted networks does not reach, or not in full size.

@@ -1,4 +1,5 @@
-//! Ids of cluster objects: 128 random bits, written as 25 base-36 digits as in Swarm.
+//! Ids of cluster objects: 128 bits, written as 25 base-36 digits as in Swarm. They are random, except those of a
+//! [`TaskSeries`].
 //!
 //! Ids are `Copy` and compare as integers, so a store with a million tasks needs no strings for
 //! them. New ids need randomness, which is injected through [`IdSource`].
@@ -19,6 +20,71 @@ const WIDTH: usize = 25;
 pub trait IdSource {
     /// Returns the next 128 random bits.
     fn next_bits(&mut self) -> u128;
+
+    /// Returns the id of a new task. Unlike other bits, it may be predictable.
+    fn next_task(&mut self) -> TaskId {
+        TaskId(self.next_bits())
+    }
+}
+
+/// Distance between two ids of a [`TaskSeries`]: 2^128 divided by the golden ratio, made odd. Its multiples spread
+/// evenly, and repeat only after 2^128 steps.
+const STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+/// The number whose product with `STEP` is 1, modulo 2^128.
+const INVERSE_STEP: u128 = {
+    // Each round of Newton's method doubles the number of correct bits.
+    let mut inverse = STEP;
+    while STEP.wrapping_mul(inverse) != 1 {
+        inverse = inverse.wrapping_mul(2u128.wrapping_sub(STEP.wrapping_mul(inverse)));
+    }
+    inverse
+};
+
+/// Gives tasks ids that follow each other from a random start. They look like random ids, but a list of them needs only
+/// their distances. Every node on a network gets such a list.
+#[derive(Debug)]
+pub struct TaskSeries<S> {
+    source: S,
+    position: u128,
+}
+
+impl<S: IdSource> TaskSeries<S> {
+    pub fn new(mut source: S) -> Self {
+        let position = source.next_bits();
+        Self { source, position }
+    }
+}
+
+impl<S: IdSource> IdSource for TaskSeries<S> {
+    fn next_bits(&mut self) -> u128 {
+        self.source.next_bits()
+    }
+
+    fn next_task(&mut self) -> TaskId {
+        self.position = self.position.wrapping_add(1);
+        TaskId::at(self.position)
+    }
+}
+
+impl TaskId {
+    /// Returns the id at this position of the series. Every id has exactly one position.
+    pub(crate) const fn at(position: u128) -> Self {
+        Self(position.wrapping_mul(STEP))
+    }
+
+    pub(crate) const fn position(self) -> u128 {
+        self.0.wrapping_mul(INVERSE_STEP)
+    }
+
+    /// Returns the first twelve digits of the id of the task's container. They are its default host name, which other
+    /// nodes can thus compute. As with dockerd, they contain a letter, so that nobody takes them for a number.
+    pub fn short_container_id(self) -> String {
+        let digits = format!("{:012x}", self.0.wrapping_mul(STEP) >> 80);
+        match digits.bytes().all(|digit| digit.is_ascii_digit()) {
+            true => format!("{}f", &digits[..11]),
+            false => digits,
+        }
+    }
 }
 
 /// Source of ascending ids, for tests.

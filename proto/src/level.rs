@@ -103,6 +103,8 @@ pub enum Feature {
     Volumes,
     /// Volumes have backups and standby copies.
     Backups,
+    /// Overlay networks get further subnets while tasks run, and take addresses back from lost nodes.
+    Growth,
 }
 
 impl Feature {
@@ -148,7 +150,8 @@ impl Feature {
             | Self::Interruptions
             | Self::ReturningNodes
             | Self::Volumes
-            | Self::Backups => 4,
+            | Self::Backups
+            | Self::Growth => 4,
         }
     }
 

@@ -1,12 +1,8 @@
-//! A short form of the assignments that all nodes on a network get.
+//! The short form of assignments for agents of the releases 0.2 and 0.3. Newer agents get the [`compact`](crate::compact)
+//! form, and those of release 485eb5d an encoded [`AssignmentSet`].
 //!
-//! ## Design notes
-//! Each node on a network knows the endpoints of all its tasks, so a manager sends this data more often than
-//! any other: in a cluster with 1,000 nodes, each task causes 1,000 records. The usual encoding needs 250
-//! bytes for one. Here, the tasks of a service form a table whose columns contain only what differs, which
-//! takes about 30 bytes a task. Other items keep the usual encoding.
-//!
-//! Nodes of release 485eb5d do not know this form. They get an encoded [`AssignmentSet`].
+//! The usual encoding needs 250 bytes for an endpoint. Here, the tasks of a service form a table whose columns contain
+//! only what differs. Other items keep the usual encoding.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,19 +21,21 @@ use crate::wire::{EndpointNode, PackedAssignments, PackedPart, RemovedEndpoints,
 pub type Part = Bytes;
 
 /// The task receives traffic.
-const SERVING: u8 = 1;
+pub(crate) const SERVING: u8 = 1;
 /// The endpoint has the short id of its container as a name.
-const CONTAINER: u8 = 2;
+pub(crate) const CONTAINER: u8 = 2;
 /// The endpoint has a host name.
-const HOSTNAME: u8 = 4;
+pub(crate) const HOSTNAME: u8 = 4;
 /// The task was given up with its node.
-const LOST: u8 = 8;
+pub(crate) const LOST: u8 = 8;
+/// `tasks.<service>` names the task before it is healthy.
+pub(crate) const LISTED_EARLY: u8 = 16;
 /// The node of the task answers probes of the data path.
-const ANSWERS_PROBES: u8 = 128;
+pub(crate) const ANSWERS_PROBES: u8 = 128;
 /// Number of bytes in the short id of a container.
-const SHORT_ID: usize = 6;
+pub(crate) const SHORT_ID: usize = 6;
 /// Number of bytes in the id of an object.
-const ID: usize = 16;
+pub(crate) const ID: usize = 16;
 
 /// A packed message has an invalid part.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +44,8 @@ pub enum UnpackError {
     Part(#[from] prost::DecodeError),
     #[error("cannot decode the assignments")]
     Assignments(#[from] DecodeError),
+    #[error("cannot decompress a part of the assignments")]
+    Compression(#[from] std::io::Error),
     #[error("the columns of an endpoint table do not fit together")]
     Columns,
 }
@@ -62,17 +62,17 @@ struct Table {
 }
 
 /// The values that a table needs besides the address and the node.
-struct Row<'a> {
-    task: TaskId,
-    service: ServiceId,
-    service_name: &'a str,
-    slot: u64,
-    container: Option<[u8; SHORT_ID]>,
-    hostname: Option<&'a String>,
+pub(crate) struct Row<'a> {
+    pub task: TaskId,
+    pub service: ServiceId,
+    pub service_name: &'a str,
+    pub slot: u64,
+    pub container: Option<[u8; SHORT_ID]>,
+    pub hostname: Option<&'a String>,
 }
 
 /// Returns the columns of a record, or `None` if the table cannot represent the record.
-fn row(record: &EndpointRecord) -> Option<Row<'_>> {
+pub(crate) fn row(record: &EndpointRecord) -> Option<Row<'_>> {
     let EndpointOwner::Task(task) = record.owner else {
         return None;
     };
@@ -104,7 +104,7 @@ fn row(record: &EndpointRecord) -> Option<Row<'_>> {
 }
 
 /// Returns the second word in the name of a task.
-fn middle_of(slot: u64, node: NodeId) -> String {
+pub(crate) fn middle_of(slot: u64, node: NodeId) -> String {
     match slot {
         0 => node.to_string(),
         slot => slot.to_string(),
@@ -122,11 +122,11 @@ fn from_hex(text: &str) -> Option<[u8; SHORT_ID]> {
     Some(bytes)
 }
 
-fn to_hex([a, b, c, d, e, f]: [u8; SHORT_ID]) -> String {
+pub(crate) fn to_hex([a, b, c, d, e, f]: [u8; SHORT_ID]) -> String {
     format!("{:012x}", u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
 }
 
-fn address_bytes(address: Option<IpAddr>) -> Bytes {
+pub(crate) fn address_bytes(address: Option<IpAddr>) -> Bytes {
     match address {
         None => Bytes::new(),
         Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
@@ -134,7 +134,7 @@ fn address_bytes(address: Option<IpAddr>) -> Bytes {
     }
 }
 
-fn address_of(bytes: &[u8]) -> Result<Option<IpAddr>, UnpackError> {
+pub(crate) fn address_of(bytes: &[u8]) -> Result<Option<IpAddr>, UnpackError> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -142,6 +142,15 @@ fn address_of(bytes: &[u8]) -> Result<Option<IpAddr>, UnpackError> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
     address.map(Some).map_err(|_| UnpackError::Columns)
+}
+
+/// Returns the flags for the switches of a record.
+pub(crate) fn state_flags(record: &EndpointRecord) -> u8 {
+    let flag = |is_set, flag| if is_set { flag } else { 0 };
+    flag(record.serving, SERVING)
+        | flag(record.lost, LOST)
+        | flag(record.listed_early, LISTED_EARLY)
+        | flag(record.answers_probes, ANSWERS_PROBES)
 }
 
 type Tables = BTreeMap<(NetworkId, ServiceId), Table>;
@@ -196,17 +205,9 @@ impl Table {
         self.message.nodes.push(node);
         self.tasks.extend(row.task.bits().to_be_bytes());
         self.containers.extend(row.container.iter().flatten());
-        let serving = if record.serving { SERVING } else { 0 };
         let container = row.container.map_or(0, |_| CONTAINER);
         let hostname = row.hostname.map_or(0, |_| HOSTNAME);
-        let lost = if record.lost { LOST } else { 0 };
-        let probes = if record.answers_probes {
-            ANSWERS_PROBES
-        } else {
-            0
-        };
-        self.flags
-            .push(serving | container | hostname | lost | probes);
+        self.flags.push(state_flags(record) | container | hostname);
         self.message.hostnames.extend(row.hostname.cloned());
     }
 
@@ -220,7 +221,7 @@ impl Table {
     }
 }
 
-fn id_bytes(bits: u128) -> Bytes {
+pub(crate) fn id_bytes(bits: u128) -> Bytes {
     Bytes::copy_from_slice(&bits.to_be_bytes())
 }
 
@@ -296,13 +297,13 @@ pub fn unpack(message: &PackedAssignments) -> Result<AssignmentSet, UnpackError>
     Ok(set)
 }
 
-fn id(bytes: &[u8]) -> Result<u128, UnpackError> {
+pub(crate) fn id(bytes: &[u8]) -> Result<u128, UnpackError> {
     let bytes = bytes.try_into().map_err(|_| UnpackError::Columns)?;
     Ok(u128::from_be_bytes(bytes))
 }
 
 /// Returns the ids in a column.
-fn ids(bytes: &[u8]) -> Result<impl ExactSizeIterator<Item = u128>, UnpackError> {
+pub(crate) fn ids(bytes: &[u8]) -> Result<impl ExactSizeIterator<Item = u128>, UnpackError> {
     match bytes.as_chunks::<ID>() {
         (ids, []) => Ok(ids.iter().map(|bytes| u128::from_be_bytes(*bytes))),
         _ => Err(UnpackError::Columns),
@@ -360,6 +361,7 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
             name: format!("{}.{}.{task}", table.service_name, middle_of(*slot, node)),
             aliases,
             serving: flags & SERVING != 0,
+            listed_early: flags & LISTED_EARLY != 0,
             lost: flags & LOST != 0,
             answers_probes: flags & ANSWERS_PROBES != 0,
             former_ports: Vec::new(),
@@ -401,6 +403,7 @@ mod tests {
             aliases: vec!["0123456789ab".to_owned()],
             serving: true,
             lost: false,
+            listed_early: false,
             answers_probes: false,
             former_ports: Vec::new(),
         }

@@ -232,6 +232,7 @@ fn build_routes() -> Vec<Route> {
 
 fn network_and_volume_routes() -> Vec<Route> {
     vec![
+        route!(POST "/shoal/v1/networks/{id}/subnets", Admin => networks::add_subnets),
         route!(GET "/networks", Read => networks::list),
         // As in dockerd, `/networks` is the only path that is also served with a slash at its end.
         route!(GET "/networks/", Read => networks::list),

@@ -57,6 +57,7 @@ enum NetworkCommand {
     Prune(PruneArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
+    Update(UpdateArgs),
 }
 
 impl NetworkArgs {
@@ -69,7 +70,37 @@ impl NetworkArgs {
             NetworkCommand::Ls(args) => args.run(context).await,
             NetworkCommand::Prune(args) => prune(context, &args).await,
             NetworkCommand::Rm(args) => args.run(context).await,
+            NetworkCommand::Update(args) => args.run(context).await,
         }
+    }
+}
+
+/// Give an overlay network further addresses, while its tasks keep running
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  shoal network update --subnet-add 10.20.0.0/22 front")]
+struct UpdateArgs {
+    /// Add an IPv4 subnet; it cannot be removed again
+    #[arg(long, required = true, value_name = "CIDR", value_delimiter = ',')]
+    subnet_add: Vec<String>,
+    /// Add a subnet even if it hides machines that a node reaches
+    #[arg(short, long)]
+    force: bool,
+    /// Network name or ID
+    network: String,
+}
+
+impl UpdateArgs {
+    async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let mut request = context.client.post(format!(
+            "/shoal/v1/networks/{}/subnets",
+            escape(&self.network)
+        ));
+        for subnet in &self.subnet_add {
+            request = request.query("subnet", subnet);
+        }
+
+        request.query("force", self.force).done().await?;
+        output::line(&self.network)
     }
 }
 

@@ -124,6 +124,8 @@ checks! {
          key";
     PLAIN_OVERLAY = "plain-overlay", Warning,
         "an overlay network sends unencrypted traffic over public addresses";
+    NETWORK_FULL = "network-full", Warning,
+        "an overlay network has used 80 % of its addresses, and does not grow by itself";
 
     // Volumes
     VOLUME_DEFAULT = "volume-default", Note,

@@ -26,7 +26,7 @@ pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
 pub use self::volumes::{VolumeFault, VolumeTrouble};
 use crate::certificate::Validity;
-use crate::check::NODE_NOT_CHECKED;
+use crate::check::{NETWORK_FULL, NODE_NOT_CHECKED};
 use crate::finding::{Finding, Object, Report, Scope};
 use crate::shell::INSTALL_RELEASE;
 
@@ -89,6 +89,8 @@ pub struct Overlay {
     pub name: String,
     pub is_encrypted: bool,
     pub nodes: BTreeSet<NodeId>,
+    /// The use of a network that is nearly full and cannot grow by itself, and the command that helps.
+    pub shortage: Option<(String, String)>,
 }
 
 #[derive(Debug, Clone)]
@@ -128,6 +130,10 @@ impl Cluster {
         findings.extend(managers::check(self));
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
+        findings.extend(self.overlays.iter().filter_map(|overlay| {
+            let (detail, cure) = overlay.shortage.as_ref()?;
+            Some(NETWORK_FULL.found(&Object::new("network", &overlay.name), detail, cure))
+        }));
         findings.extend(services::check(self));
         findings.extend(volumes::check(self));
 

@@ -150,7 +150,7 @@ pub async fn remove_tasks(engine: &Engine) {
         data_path_addr: Ipv4Addr::UNSPECIFIED.into(),
         data_path_port: DATA_PATH_PORT,
         networks: BTreeMap::new(),
-        published: BTreeMap::new(),
+        published: Default::default(),
     };
     if let Err(failure) = engine.networks().apply_cluster(nothing).await {
         tracing::warn!(

@@ -1,6 +1,7 @@
 //! The cluster's networks on this node.
 
 pub(crate) mod attachments;
+mod contacts;
 pub(crate) mod host_network;
 pub(crate) mod probes;
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use shoal_agent::assignments::NetworkView;
 use shoal_engine::Engine;
-use shoal_engine::network::{ClusterNetwork, ClusterNetworkState};
+use shoal_engine::network::ClusterNetworkState;
 use shoal_node::machine::AgentStart;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, NodeId};
@@ -94,25 +95,12 @@ impl Networks {
             })
             .collect();
         *self.names.lock() = names;
-        let networks = view
-            .networks
-            .iter()
-            .map(|(id, entry)| {
-                let network = ClusterNetwork {
-                    record: entry.record.clone(),
-                    endpoints: Arc::clone(&entry.endpoints),
-                    services: entry.services.clone(),
-                    peers: entry.peers.clone(),
-                };
-                (*id, network)
-            })
-            .collect::<BTreeMap<_, _>>();
         let state = ClusterNetworkState {
             node_id: self.node_id,
             data_path_addr: self.host.source_addr(self.data_path_addr()),
             data_path_port: self.data_path_port,
-            networks,
-            published: self.host.without_cluster_ports(view.published.clone()),
+            networks: view.networks.clone(),
+            published: self.host.without_cluster_ports(&view.published),
         };
         let held = Held::of(view);
         // Disconnect containers before the networks change, because the cluster may remove a

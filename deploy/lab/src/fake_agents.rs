@@ -195,7 +195,7 @@ impl FakeController {
     fn status(&self, exit_code: Option<i32>) -> ContainerStatus {
         ContainerStatus {
             // Other forms than that of real ids would cost more on the way to other nodes.
-            container_id: format!("{:032x}", self.task.bits()).repeat(2),
+            container_id: format!("{:0<64}", self.task.short_container_id()),
             pid: 0,
             exit_code,
         }

@@ -112,6 +112,10 @@ fn attribute(fact: Fact<'_>, suffix: &str) -> Option<(String, String)> {
         Fact::Update(state) => ("updatestate", state?.as_str().to_owned()),
         Fact::JobIteration(number) => ("jobiteration", number.to_string()),
         Fact::JobState(state) => ("jobstate", state?.as_str().to_owned()),
+        Fact::Subnets(subnets) => {
+            let texts = Vec::from_iter(subnets?.ipv4().map(|one| one.subnet.to_string()));
+            ("subnets", texts.join(","))
+        }
     };
     Some((format!("{key}.{suffix}"), value))
 }

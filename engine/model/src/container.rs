@@ -441,6 +441,9 @@ pub struct CreateRequest {
     /// versions before 1.44.
     #[serde(skip)]
     pub writable_below: bool,
+    /// The first hexadecimal digits of the container's id; the others are random. Only the cluster's executor sets them.
+    #[serde(skip)]
+    pub id_prefix: String,
     /// Options that only the cluster's executor sets. API clients cannot set them.
     #[serde(skip)]
     pub internal: InternalOptions,

@@ -13,7 +13,7 @@ use shoal_engine_sys::netlink::{NetlinkSocket, address, link};
 use shoal_model::network::NetworkCreate;
 use shoal_proto::error::{ErrorKind, Failure};
 
-pub use self::default::check_default_bridge;
+pub use self::default::{check_default_bridge, check_existing_bridge};
 use super::core::Core;
 use super::definition::{
     Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, gateway_options, read_request,
@@ -330,15 +330,18 @@ fn check_ipv6(bridge: &Bridge) -> Result<(), Failure> {
     if !bridge.layout.has(IpVersion::V6) {
         return Ok(());
     }
+    check_ipv6_link(bridge.mtu)
+}
+
+fn check_ipv6_link(mtu: u32) -> Result<(), Failure> {
     if !has_ipv6() {
         return Err(Failure::invalid(
             "the kernel has no IPv6: leave out the option ipv6, or boot without ipv6.disable=1",
         ));
     }
-    if bridge.mtu < SMALLEST_IPV6_MTU {
+    if mtu < SMALLEST_IPV6_MTU {
         return Err(Failure::invalid(format!(
-            "invalid MTU {}: IPv6 needs at least {SMALLEST_IPV6_MTU}",
-            bridge.mtu
+            "invalid MTU {mtu}: IPv6 needs at least {SMALLEST_IPV6_MTU}"
         )));
     }
     Ok(())

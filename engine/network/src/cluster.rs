@@ -1,6 +1,7 @@
 //! Applies the overlay networks of the cluster to the kernel.
 
 mod mesh;
+mod usurped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use imbl::OrdMap;
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_proto::encryption::{PeerRecord, TunnelSpec};
 use shoal_proto::error::Failure;
@@ -21,7 +23,7 @@ use super::host::settings::has_ipv6;
 use super::mesh::{INGRESS_PORT, Ingress};
 use super::overlay::device::Overlay;
 use super::overlay::encrypted::desired_tunnel;
-use super::overlay::plan::{Action, Desired, Device, Observed, desired, plan};
+use super::overlay::plan::{Action, Desired, Device, Observed, desired_device, plan};
 use super::sandbox::OVERLAY_PREFIX;
 use super::state::{Endpoint, Target, own_names};
 use super::types::{ClusterNetwork, ClusterNetworkState};
@@ -56,6 +58,8 @@ struct Changes {
     networks: BTreeSet<NetworkId>,
     /// Whether the ports of the routing mesh or their backends changed.
     mesh: bool,
+    /// Whether more than the backends of the routing mesh changed.
+    mesh_ports: bool,
 }
 
 /// Changes of the forwarding and neighbour tables of one network. The flag of each entry is `true`
@@ -70,7 +74,7 @@ struct Tables {
 fn encryption(
     state: Option<&ClusterNetworkState>,
     id: NetworkId,
-) -> Option<(TunnelSpec, &BTreeMap<NodeId, PeerRecord>)> {
+) -> Option<(TunnelSpec, &OrdMap<NodeId, PeerRecord>)> {
     let network = state?.networks.get(&id)?;
     Some((network.record.tunnel?, &network.peers))
 }
@@ -90,6 +94,7 @@ impl Core {
         let Changes {
             networks: changed,
             mesh,
+            mesh_ports,
         } = self.store_cluster(Arc::clone(&new));
 
         let mut errors = Collected::default();
@@ -104,13 +109,14 @@ impl Core {
         {
             errors.note(self.save_cluster());
         }
+        errors.note(self.disconnect_usurped(&changed));
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
         let ingress = Ingress::wanted(&self.state.lock());
-        if !self.mesh.is_applied(ingress) {
+        if !self.mesh.is_applied(ingress.as_ref()) {
             errors.note(self.sync_ingress());
         }
 
-        if mesh {
+        if mesh_ports {
             errors.note(self.sync_mesh_ports());
         }
 
@@ -127,6 +133,7 @@ impl Core {
         let mut errors = Collected::default();
         if mesh {
             errors.note(self.sync_host_rules());
+            errors.note(self.sync_mesh_targets());
         }
 
         let affected = {
@@ -189,10 +196,10 @@ impl Core {
             (state.node_id, state.data_path_addr, state.data_path_port)
         };
 
-        if old
+        let has_moved = old
             .as_ref()
-            .is_some_and(|old| underlay(old) != underlay(&new))
-        {
+            .is_some_and(|old| underlay(old) != underlay(&new));
+        if has_moved {
             changed.extend(new.networks.keys());
         }
 
@@ -221,7 +228,7 @@ impl Core {
             }
         }
 
-        changed.iter().for_each(|id| state.update_backends(*id));
+        changed.iter().for_each(|id| state.derive(*id));
         let published = old
             .as_ref()
             .is_none_or(|old| old.published != new.published);
@@ -236,7 +243,26 @@ impl Core {
                 .is_some_and(|network| network.record.ingress)
         };
 
+        let has_new_record = |id: &NetworkId| {
+            before(id).map(|one| &one.record) != new.networks.get(id).map(|one| &one.record)
+        };
+        let has_new_peers =
+            |id: &NetworkId| encryption(old.as_deref(), *id) != encryption(Some(&new), *id);
+        if has_moved
+            || changed
+                .iter()
+                .any(|id| has_new_record(id) || has_new_peers(id))
+        {
+            self.overlays
+                .is_tunnel_current
+                .store(false, Ordering::Release);
+        }
+
         Changes {
+            mesh_ports: published
+                || changed
+                    .iter()
+                    .any(|id| is_ingress(id) && has_new_record(id)),
             mesh: published || changed.iter().any(is_ingress),
             networks: changed,
         }
@@ -330,13 +356,17 @@ impl Core {
                 && scope.has(network.record.id)
         };
 
-        let networks = cluster.networks.values().filter(overlay);
-        Ok((
-            networks
-                .map(|network| (network.record.id, desired(&cluster, network, mtu)))
-                .collect(),
-            in_use,
-        ))
+        let state = self.state.lock();
+        let desired = cluster
+            .networks
+            .values()
+            .filter(overlay)
+            .filter_map(|network| {
+                let device = desired_device(&cluster, &network.record, mtu);
+                let tables = state.derived.get(&network.record.id)?.tables.clone();
+                Some((network.record.id, Desired { device, tables }))
+            });
+        Ok((desired.collect(), in_use))
     }
 
     /// Returns the networks to update: the networks in `changed`, networks that are missing in the
@@ -434,6 +464,8 @@ impl Core {
             errors.note(self.sync_host_rules());
         }
 
+        errors.note(self.overlays.sync_tunnel_rules(&self.tunnel));
+
         // These networks get their devices when the managers have announced this node's key.
         let keyless = self.keyless_networks();
         let mut actions = plan(&desired, &observed, &in_use);
@@ -482,12 +514,21 @@ impl Core {
 
     /// Applies the tunnel that the encrypted networks need. Returns the number of changes.
     fn follow_tunnel(&self, scope: Scope<'_>) -> Result<usize> {
+        let reads_kernel = matches!(scope, Scope::Kernel);
+        let is_current = &self.overlays.is_tunnel_current;
+        // The comparison takes time for each peer, and most changes concern only endpoints.
+        if is_current.load(Ordering::Acquire) && !reads_kernel {
+            return Ok(0);
+        }
+
         let cluster = self.state.lock().cluster.clone();
         let mtu = self.overlays.underlay_mtu();
         let tunnel = cluster.and_then(|cluster| desired_tunnel(&cluster, mtu));
-        let reads_kernel = matches!(scope, Scope::Kernel);
-        self.tunnel
-            .sync(&self.host, &self.companion, tunnel.as_ref(), reads_kernel)
+        let synced = self
+            .tunnel
+            .sync(&self.host, &self.companion, tunnel.as_ref(), reads_kernel);
+        is_current.store(synced.is_ok(), Ordering::Release);
+        synced
     }
 
     /// Returns the encrypted networks on which the managers have not announced this node yet.

@@ -496,6 +496,14 @@ impl NetworkController {
         self.run(move |core| core.underlay_mtu(local)).await
     }
 
+    /// Returns the other machines with which the host or its containers have connections, and the subnets of this
+    /// daemon's bridges. Takes time in proportion to the number of connections.
+    pub async fn host_contacts(
+        &self,
+    ) -> Result<(BTreeSet<std::net::Ipv4Addr>, Vec<Ipv4Net>), Failure> {
+        self.run(Core::host_contacts).await
+    }
+
     /// Returns the most important networks to which the host has routes. Takes time in proportion to the
     /// number of routes.
     pub async fn host_subnets(&self) -> Result<Vec<Ipv4Net>, Failure> {

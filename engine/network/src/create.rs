@@ -23,6 +23,41 @@ pub fn check_network(request: &NetworkCreate) -> Result<(), Failure> {
     }
 }
 
+/// Returns a warning that names the options of a request that have no effect; `None` if there are none.
+pub fn ignored_options(request: &NetworkCreate) -> Option<String> {
+    let known = match request.driver.as_str() {
+        // The options of a config-only network count when another network uses it.
+        _ if request.config_only => return None,
+        "macvlan" => super::macvlan::OPTIONS,
+        _ => super::definition::BRIDGE_OPTIONS,
+    };
+    let versions = [
+        "com.docker.network.enable_ipv4",
+        "com.docker.network.enable_ipv6",
+    ];
+    let is_ignored =
+        |name: &&String| !known.contains(&name.as_str()) && !versions.contains(&name.as_str());
+
+    let of_driver = request
+        .options
+        .iter()
+        .flat_map(|all| all.keys())
+        .filter(is_ignored);
+    let of_ipam = request
+        .ipam
+        .iter()
+        .flat_map(|ipam| &ipam.options)
+        .flat_map(|all| all.keys());
+    let names = Vec::from_iter(of_driver.chain(of_ipam).map(|name| format!("{name:?}")));
+    (!names.is_empty()).then(|| {
+        format!(
+            "network {} ignores these options: {}",
+            request.name,
+            names.join(", ")
+        )
+    })
+}
+
 /// Returns the driver of the requested network. As in dockerd, that of a config-only network is `null`.
 fn check_kind(request: &NetworkCreate) -> Result<Driver, Failure> {
     check_name(&request.name)?;
@@ -91,6 +126,7 @@ impl Core {
         if !request.config_only {
             self.state.lock().copy_config(&mut request)?;
         }
+        let mut warnings = Vec::from_iter(ignored_options(&request));
         let options = request.options.get_or_insert_default();
         let defaults = self.options.local.driver_options.get(driver.as_str());
         for (name, value) in defaults.into_iter().flatten() {
@@ -108,9 +144,8 @@ impl Core {
             ..LocalNetwork::new(id.clone(), &request.name, driver, self.options.clock.now())
         };
 
-        let mut warning = String::new();
         match driver {
-            Driver::Bridge => warning.extend(self.create_bridge_network(network, request)?),
+            Driver::Bridge => warnings.extend(self.create_bridge_network(network, request)?),
             Driver::Macvlan => self.define_macvlan(network, &RequestedMacvlan::read(&request)?)?,
             Driver::Host | Driver::Null => {
                 network.config = Some(Config::read(&request)?);
@@ -119,6 +154,9 @@ impl Core {
                 self.insert_network(network)?;
             }
         }
-        Ok(NetworkCreateResponse { id, warning })
+        Ok(NetworkCreateResponse {
+            id,
+            warning: warnings.join("; "),
+        })
     }
 }

@@ -7,7 +7,8 @@
 //! - The daemon answers. The managers tell which nodes can do so; silence of the others means nothing.
 //! - Answers are small and go only to the known addresses of peers, so forged probes cannot direct traffic
 //!   at other machines.
-//! - Findings only inform the user and the MTU of new networks. They move neither traffic nor tasks.
+//! - Findings inform the user and the MTU of new networks, and this node avoids backends behind a blocked path. They
+//!   move no tasks.
 
 mod findings;
 mod packet;
@@ -98,8 +99,18 @@ impl PathProbes {
     pub async fn round(&mut self, length: Duration, asks: bool) -> Result<(), Failure> {
         let end = Instant::now() + length;
         let result = self.try_round(length, asks).await;
+
+        let faults = self.faults().into_iter();
+        let blocked =
+            faults.filter_map(|(node, fault)| (fault == PathFault::Blocked).then_some(node));
+        let (is_encrypted, blocked) = (self.is_encrypted, blocked.collect());
+        let avoided = self
+            .networks
+            .run(move |core| core.avoid_nodes(is_encrypted, blocked))
+            .await;
+
         sleep_until(end).await;
-        result
+        result.and(avoided)
     }
 
     async fn try_round(&mut self, length: Duration, asks: bool) -> Result<(), Failure> {
@@ -243,7 +254,7 @@ fn peers(cluster: &ClusterNetworkState, underlay_mtu: u32, is_encrypted: bool) -
         let needed = mtu + overlay_overhead(local, is_encrypted);
         for endpoint in answering().filter(|one| one.node != cluster.node_id) {
             if let Some((addr, host)) =
-                node_address(cluster, network, endpoint).zip(endpoint.node_addr)
+                node_address(cluster.node_id, network, endpoint).zip(endpoint.node_addr)
             {
                 let peer = peers
                     .entry(endpoint.node)

@@ -26,7 +26,23 @@ const OPTION_ICC: &str = "com.docker.network.bridge.enable_icc";
 const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const OPTION_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 const OPTION_NO_ADDRESS: &str = "com.docker.network.bridge.inhibit_ipv4";
+const OPTION_SOURCE_IPV4: &str = "com.docker.network.host_ipv4";
+const OPTION_SOURCE_IPV6: &str = "com.docker.network.host_ipv6";
 const OPTION_MTU: &str = "com.docker.network.driver.mtu";
+
+/// The driver options that have an effect on a bridge.
+pub(super) const BRIDGE_OPTIONS: &[&str] = &[
+    OPTION_BRIDGE,
+    OPTION_ICC,
+    OPTION_MASQUERADE,
+    OPTION_BINDING,
+    OPTION_NO_ADDRESS,
+    OPTION_SOURCE_IPV4,
+    OPTION_SOURCE_IPV6,
+    OPTION_MTU,
+    "com.docker.network.bridge.gateway_mode_ipv4",
+    "com.docker.network.bridge.gateway_mode_ipv6",
+];
 
 /// Driver of a local network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,6 +192,16 @@ impl LocalNetwork {
             .as_ref()
             .map(|bridge| bridge.gateway_modes.get(version))
             .unwrap_or_default()
+    }
+
+    /// Returns the host's address with which packets leave the network, if the user has chosen one.
+    pub(super) fn source_address(&self, version: IpVersion) -> Option<IpAddr> {
+        let name = match version {
+            IpVersion::V4 => OPTION_SOURCE_IPV4,
+            IpVersion::V6 => OPTION_SOURCE_IPV6,
+        };
+        let addr: IpAddr = self.options.get(name)?.parse().ok()?;
+        (version.has(addr) && !addr.is_unspecified()).then_some(addr)
     }
 
     /// Checks that containers may choose the address `wanted` on this network. Another container may
@@ -340,6 +366,9 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
         }
         OPTION_BINDING if value.is_empty() => {}
         OPTION_BINDING => requested.binding = Some(parse(name, value)?),
+        OPTION_SOURCE_IPV4 | OPTION_SOURCE_IPV6 if value.is_empty() => {}
+        OPTION_SOURCE_IPV4 => drop(parse::<Ipv4Addr>(name, value)?),
+        OPTION_SOURCE_IPV6 => drop(parse::<std::net::Ipv6Addr>(name, value)?),
         OPTION_MTU => {
             let mtu: u32 = parse("MTU", value)?;
             if mtu != 0 && !(68..=65535).contains(&mtu) {
@@ -350,7 +379,7 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
 
             requested.mtu = Some(mtu).filter(|mtu| *mtu != 0);
         }
-        // Like dockerd, ignore options that the driver does not know.
+        // Like dockerd, accept options that the driver does not know. They get a warning.
         _ => {}
     }
 

@@ -10,10 +10,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_engine_sys::netlink::{NetlinkSocket, conntrack};
 use shoal_proto::assignment::EndpointOwner;
+use shoal_proto::cluster_network::changes;
 use shoal_proto::id::NetworkId;
 
 use super::core::Core;
-use super::state::{Endpoint, Target};
+use super::state::{Endpoint, State, Target};
 use super::types::{ClusterNetwork, ClusterNetworkState};
 
 const TCP: u8 = 6;
@@ -27,7 +28,10 @@ impl Core {
         changed: &BTreeSet<NetworkId>,
     ) {
         for (id, network) in new.networks.iter().filter(|(id, _)| changed.contains(id)) {
-            let ended = old.networks.get(id).map(|before| ended(before, network));
+            let ended = old
+                .networks
+                .get(id)
+                .map(|before| ended(before, network, &self.state.lock()));
             let Some(ended) = ended.filter(|ended| !ended.is_empty()) else {
                 continue;
             };
@@ -63,22 +67,15 @@ impl Core {
 }
 
 /// Returns the addresses of tasks that no living endpoint has any more. A new owner resets old connections itself.
-fn ended(before: &ClusterNetwork, now: &ClusterNetwork) -> BTreeSet<Ipv4Addr> {
-    let has_ended = |owner: &EndpointOwner| {
-        matches!(owner, EndpointOwner::Task(_))
-            && now.endpoints.get(owner).is_none_or(|known| known.lost)
-    };
-    let gone = before
-        .endpoints
-        .iter()
-        .filter(|(owner, known)| !known.lost && has_ended(owner));
-    let mut addresses: BTreeSet<_> = gone.map(|(_, endpoint)| endpoint.addr).collect();
-    if !addresses.is_empty() {
-        for endpoint in now.endpoints.values().filter(|known| !known.lost) {
-            addresses.remove(&endpoint.addr);
-        }
-    }
-    addresses
+fn ended(before: &ClusterNetwork, now: &ClusterNetwork, state: &State) -> BTreeSet<Ipv4Addr> {
+    let derived = state.derived.get(&now.record.id);
+    let owner_of = |addr| derived.and_then(|derived| derived.by_address.get(addr));
+    changes(&before.endpoints, &now.endpoints)
+        .filter_map(|(_, old, _)| old)
+        .filter(|old| matches!(old.owner, EndpointOwner::Task(_)) && !old.lost)
+        .filter(|old| owner_of(&old.addr).is_none_or(|owner| owner.lost))
+        .map(|old| old.addr)
+        .collect()
 }
 
 fn forget(socket: &mut NetlinkSocket, ended: &BTreeSet<IpAddr>) {

@@ -15,7 +15,7 @@ use super::mesh;
 use super::ports::PortKey;
 use super::rules::bridge_sets::BridgeSets;
 use super::rules::host::{BridgeRules, HostRules};
-use super::rules::mesh::{MeshPort, lost_backends};
+use super::rules::mesh::{MeshBalancers, MeshTable, lost_backends};
 use super::state::{State, rotation};
 use super::types::PublishedPort;
 
@@ -25,7 +25,8 @@ pub(super) struct HostTable {
     pub table: Table,
     /// The elements for IPv4 and for IPv6.
     bridge_sets: [BridgeSets; 2],
-    mesh: [Vec<MeshPort>; 2],
+    balancers: [MeshBalancers; 2],
+    mesh: [MeshTable; 2],
 }
 
 impl HostTable {
@@ -33,6 +34,7 @@ impl HostTable {
         Self {
             table,
             bridge_sets: Default::default(),
+            balancers: Default::default(),
             mesh: Default::default(),
         }
     }
@@ -58,6 +60,7 @@ fn bridge_rules(
         }),
         icc: bridge.icc,
         masquerade: bridge.masquerade,
+        source: network.source_address(version),
     })
 }
 
@@ -111,12 +114,11 @@ impl Core {
             ..HostRules::default()
         };
 
-        if let Some((cluster, _)) = state.joined_ingress()
-            && let Some(subnet) = mesh::subnet(&self.host, state, version)
-        {
-            rules.mesh = self.mesh.ports(&self.host, state, version);
+        let subnets = mesh::subnets(&self.host, state, version);
+        if let Some((cluster, _)) = state.joined_ingress().filter(|_| !subnets.is_empty()) {
+            rules.mesh = state.mesh.table.of(version).clone();
             let node = rotation(&cluster.node_id.to_string());
-            rules.ingress = Some((mesh::ingress_link(&self.host), subnet));
+            rules.ingress = Some((mesh::ingress_link(&self.host), subnets));
             rules.rotation = rules.rotation.wrapping_add(node);
         }
         rules
@@ -128,10 +130,12 @@ impl Core {
         let HostTable {
             table,
             bridge_sets,
+            balancers,
             mesh,
         } = &mut *host;
         let [ipv4, ipv6] = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
+            self.mesh.update_table(&self.host, &mut state);
             // The daemon may have written rules before its options changed, so it still applies empty ones.
             IpVersion::BOTH.map(|version| match self.host.writes_rules(version) {
                 true => self.host_rules(&state, version),
@@ -142,8 +146,8 @@ impl Core {
             })
         };
         let mut rulesets = vec![
-            ipv4.ruleset(&mut bridge_sets[0]),
-            ipv6.ruleset(&mut bridge_sets[1]),
+            ipv4.ruleset(&mut bridge_sets[0], &mut balancers[0]),
+            ipv6.ruleset(&mut bridge_sets[1], &mut balancers[1]),
         ];
         if self.options.local.rules {
             self.overlays.member_rules.lock().add_to(&mut rulesets);

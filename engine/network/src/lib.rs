@@ -36,6 +36,7 @@ mod core;
 mod create;
 mod data_path;
 mod definition;
+mod derived;
 mod disk;
 pub mod dns;
 mod ended;
@@ -46,6 +47,7 @@ mod firewalls;
 mod gateway_mode;
 #[cfg(test)]
 mod golden;
+mod half_closed;
 mod host;
 mod host_table;
 mod inspect;
@@ -72,9 +74,9 @@ mod underlay;
 
 pub use addresses::parse_mac;
 pub use addresses::routed_networks;
-pub use bridge::check_default_bridge;
+pub use bridge::{check_default_bridge, check_existing_bridge};
 pub use controller::NetworkController;
-pub use create::check_network;
+pub use create::{check_network, ignored_options};
 pub use data_path::PathProbes;
 pub use endpoint_addresses::{EndpointAddress, EndpointAddresses};
 pub use types::{

@@ -62,8 +62,10 @@ pub(super) struct RequestedMacvlan {
     subnets: Vec<RequestedSubnet>,
 }
 
+/// The driver options that have an effect.
+pub(super) const OPTIONS: &[&str] = &["macvlan_mode", "parent"];
+
 impl RequestedMacvlan {
-    /// As in dockerd, unknown options have no effect.
     pub(super) fn read(request: &NetworkCreate) -> Result<Self, Failure> {
         let option = |name: &str| {
             let value = request.options.as_ref()?.get(name)?;

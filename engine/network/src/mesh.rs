@@ -32,12 +32,13 @@ use shoal_proto::id::NetworkId;
 
 use super::addresses::{mac_of, overlap, routed_networks};
 use super::error::{NetworkError, Result};
+use super::half_closed;
 use super::host::Host;
 use super::overlay::Overlays;
 use super::overlay::device::{BRIDGE, vanished};
 use super::rules::router::{alias, aliases};
 use super::state::State;
-pub(super) use backends::subnet;
+pub(super) use backends::subnets;
 pub(super) use ports::{MeshPorts, WantedPorts};
 use router::{Links, Router};
 pub(super) use scopes::HostAddresses;
@@ -48,11 +49,13 @@ pub(super) const INGRESS_PORT: &str = "host0";
 pub(super) const ROUTER_FILE: &str = "mesh";
 
 /// This node's connection to the routing mesh.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ingress {
     network: NetworkId,
-    /// The node's address, with the prefix length of the mesh's subnet.
+    /// The node's address, with the prefix length of its subnet.
     addr: Ipv4Net,
+    /// The other IPv4 subnets of the mesh.
+    others: Vec<Ipv4Net>,
     /// `None` if the mesh has only IPv4.
     ipv6: Option<Ipv6Net>,
 }
@@ -62,14 +65,17 @@ impl Ingress {
     pub(super) fn wanted(state: &State) -> Option<Self> {
         let record = &state.joined_ingress()?.1.record;
         let addr = record.node_address?;
+        let subnets = record.subnets()?;
+        let all = subnets.ipv4().map(|one| one.subnet);
         Some(Self {
             network: record.id,
-            addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
-            ipv6: record.subnets()?.ipv6_of(addr),
+            addr: subnets.with_prefix(addr)?,
+            others: all.filter(|subnet| !subnet.contains(&addr)).collect(),
+            ipv6: subnets.ipv6_of(addr),
         })
     }
 
-    fn addresses(self) -> Vec<IpNet> {
+    fn addresses(&self) -> Vec<IpNet> {
         let ipv6 = self.ipv6.map(IpNet::from);
         std::iter::once(self.addr.into()).chain(ipv6).collect()
     }
@@ -93,13 +99,17 @@ impl Mesh {
     }
 
     /// Returns whether `wanted` is the connection that was last applied.
-    pub(super) fn is_applied(&self, wanted: Option<Ingress>) -> bool {
-        *self.applied.lock() == wanted
+    pub(super) fn is_applied(&self, wanted: Option<&Ingress>) -> bool {
+        self.applied.lock().as_ref() == wanted
+    }
+
+    fn is_direct(&self) -> bool {
+        self.is_direct.load(Ordering::Acquire)
     }
 
     /// Returns the address by which the host knows an address of the routing mesh.
     pub(super) fn address(&self, addr: impl Into<IpAddr>) -> IpAddr {
-        if self.is_direct.load(Ordering::Acquire) {
+        if self.is_direct() {
             addr.into()
         } else {
             alias(addr.into())
@@ -119,7 +129,7 @@ impl Mesh {
 
     /// Gives the host's link its IPv6 address, if it needs one. The connections of IPv4 do not depend on this. Returns
     /// whether the address was missing.
-    fn sync_host_ipv6(&self, host: &Host, link: &Link, wanted: Ingress) -> Result<bool> {
+    fn sync_host_ipv6(&self, host: &Host, link: &Link, wanted: &Ingress) -> Result<bool> {
         let Some(own) = wanted.ipv6.filter(|_| host.writes_rules(IpVersion::V6)) else {
             return Ok(false);
         };
@@ -134,13 +144,23 @@ impl Mesh {
         Ok(is_missing)
     }
 
+    /// Leads the other subnets of the mesh to the host's link. Even with a direct link they hide no network of the site,
+    /// because the managers have chosen them beside the hosts' routes.
+    fn route_other_subnets(&self, host: &Host, link: u32, wanted: &Ingress) -> Result<()> {
+        for subnet in &wanted.others {
+            let route = Route::direct(link, self.host_address(link, *subnet).net());
+            host.route.lock().request(address::put_route(route))?;
+        }
+        Ok(())
+    }
+
     /// Runs `work` on the router. Returns `None` if the host is connected without one.
     fn with_router<T>(
         &self,
         host: &Host,
         work: impl FnOnce(&mut Router) -> Result<T>,
     ) -> Result<Option<T>> {
-        if self.is_direct.load(Ordering::Acquire) {
+        if self.is_direct() {
             return Ok(None);
         }
         let mut known = self.router.lock();
@@ -176,8 +196,16 @@ impl Mesh {
         wanted: Option<Ingress>,
         readdress: impl FnOnce() -> Result<()>,
     ) -> Result<bool> {
+        let is_new = !self.is_applied(wanted.as_ref());
         self.invalidate();
-        let changed = self.apply(host, overlays, wanted, readdress)?;
+        let changed = self.apply(host, overlays, wanted.as_ref(), readdress)?;
+        if wanted.is_some() && (is_new || changed) {
+            half_closed::keep(&host.namespace);
+            self.with_router(host, |router| {
+                half_closed::keep(router.namespace());
+                Ok(())
+            })?;
+        }
         *self.applied.lock() = wanted;
         Ok(changed)
     }
@@ -186,15 +214,17 @@ impl Mesh {
         &self,
         host: &Host,
         overlays: &Overlays,
-        wanted: Option<Ingress>,
+        wanted: Option<&Ingress>,
         readdress: impl FnOnce() -> Result<()>,
     ) -> Result<bool> {
         let found = link::find(&mut host.route.lock(), &ingress_link(host))?;
         match (&found, wanted) {
             (Some(found), Some(wanted)) if self.is_connected(host, overlays, found, wanted)? => {
-                let repaired =
-                    self.with_router(host, |router| router.update(&wanted.addresses()))?;
+                let repaired = self.with_router(host, |router| {
+                    router.update(&wanted.addresses(), &wanted.others)
+                })?;
                 write_route(host, self.host_address(found.index, wanted.addr))?;
+                self.route_other_subnets(host, found.index, wanted)?;
                 let has_new_mtu = self.follow_mtu(host, overlays, found, wanted.network)?;
                 let has_new_ipv6 = self.sync_host_ipv6(host, found, wanted)?;
                 return Ok(has_new_mtu || has_new_ipv6 || repaired == Some(true));
@@ -224,7 +254,7 @@ impl Mesh {
         host: &Host,
         overlays: &Overlays,
         found: &Link,
-        wanted: Ingress,
+        wanted: &Ingress,
     ) -> Result<bool> {
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
@@ -270,7 +300,7 @@ impl Mesh {
         netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
     }
 
-    fn connect(&self, host: &Host, overlays: &Overlays, wanted: Ingress) -> Result<()> {
+    fn connect(&self, host: &Host, overlays: &Overlays, wanted: &Ingress) -> Result<()> {
         host.ensure_forwarding(IpVersion::V4)?;
         warn_of_hidden_network(host, wanted.addr.trunc());
         let name = ingress_link(host);
@@ -293,7 +323,7 @@ impl Mesh {
             let mut router = Router::create(&router_path(host), &addresses)?;
             let mtu = router.connect_mesh(overlay, links, &addresses)?;
             router.connect_host(&host.namespace, links, mtu)?;
-            router.update(&addresses)?;
+            router.update(&addresses, &wanted.others)?;
             *self.router.lock() = Some(router);
         }
 
@@ -304,6 +334,7 @@ impl Mesh {
         route.request(link::set_up_without_arp(found.index))?;
         route.request(address::add(self.host_address(found.index, wanted.addr)))?;
         drop(route);
+        self.route_other_subnets(host, found.index, wanted)?;
         self.sync_host_ipv6(host, &found, wanted).map(drop)
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Overlays {
     pub underlay: Mutex<Option<(IpAddr, u32)>>,
     /// Whether the state of the cluster's networks has changed since it was last written to disk.
     pub is_unsaved: AtomicBool,
+    /// Whether the tunnel matches the networks' records and peers.
+    pub is_tunnel_current: AtomicBool,
     pub member_rules: Mutex<MemberRules>,
 }
 

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::assignment::EndpointOwner;
-use shoal_proto::id::NetworkId;
+use shoal_proto::id::{NetworkId, NodeId};
 
 use super::core::Core;
 use super::error::Result;
@@ -111,20 +111,42 @@ impl Core {
         let changed: BTreeSet<NetworkId> = networks
             .filter(|id| before.get(id) != state.silent.get(id))
             .collect();
-        let mut mesh = false;
-        for id in &changed {
-            state.update_backends(*id);
-            if let Some(network) = state.cluster_network(*id) {
-                mesh |= network.record.ingress;
-                tracing::info!(
-                    network = network.record.name,
-                    silent = state.silent.get(id).map_or(0, BTreeSet::len),
-                    "changed which addresses get no traffic because they do not answer"
-                );
-            }
+        for network in changed.iter().filter_map(|id| state.cluster_network(*id)) {
+            tracing::info!(
+                network = network.record.name,
+                silent = state
+                    .silent
+                    .get(&network.record.id)
+                    .map_or(0, BTreeSet::len),
+                "changed which addresses get no traffic because they do not answer"
+            );
         }
 
         drop(state);
-        self.apply_backends(&changed, mesh)
+        self.choose_backends(&changed)
+    }
+
+    /// Sends no requests of the plain or the encrypted networks to these nodes, while a service has other backends.
+    pub(super) fn avoid_nodes(&self, is_encrypted: bool, blocked: BTreeSet<NodeId>) -> Result<()> {
+        if self.state.lock().blocked[usize::from(is_encrypted)] == blocked {
+            return Ok(());
+        }
+
+        let _applying = self.applying.lock();
+        let mut state = self.state.lock();
+        state.blocked[usize::from(is_encrypted)] = blocked;
+        let all = state.derived.keys().copied().collect();
+        drop(state);
+        self.choose_backends(&all)
+    }
+
+    fn choose_backends(&self, networks: &BTreeSet<NetworkId>) -> Result<()> {
+        let mut state = self.state.lock();
+        networks.iter().for_each(|id| state.derive(*id));
+        let mesh = state
+            .joined_ingress()
+            .is_some_and(|(_, mesh)| networks.contains(&mesh.record.id));
+        drop(state);
+        self.apply_backends(networks, mesh)
     }
 }

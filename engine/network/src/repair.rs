@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::nft::Verified;
@@ -122,7 +123,7 @@ impl Core {
                     && (version == IpVersion::V4 || !network.internal && has_ipv6())
             });
             let is_needed =
-                is_needed || mesh::subnet(&self.host, &self.state.lock(), version).is_some();
+                is_needed || !mesh::subnets(&self.host, &self.state.lock(), version).is_empty();
             is_changed |= is_needed && self.host.ensure_forwarding(version)?;
         }
         Ok(is_changed)
@@ -304,16 +305,38 @@ fn misplaced_ports(state: &State, links: &[Link]) -> Vec<shoal_engine_sys::netli
     requests
 }
 
-/// Compares the kernel's state with the wanted state at the interval `every`, until the controller
-/// is dropped.
+/// A comparison reads all endpoints, so beside many it is followed by a pause of this many times its processor time, up
+/// to the limit.
+const PAUSE_FACTOR: u32 = 100;
+const MANY_ENDPOINTS: usize = 1_000;
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+fn processor_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime)
+        .try_into()
+        .unwrap_or_default()
+}
+
+/// Compares the kernel's state with the wanted state at the interval `every`, until the controller is dropped.
 pub(super) async fn run(core: Weak<Core>, every: Duration) {
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        let began = tokio::time::Instant::now();
         let Some(core) = core.upgrade() else { return };
-        if let Err(error) = tokio::task::spawn_blocking(move || core.resync()).await {
+        let compare = move || {
+            let before = processor_time();
+            core.resync();
+            let took = processor_time().saturating_sub(before);
+            let state = core.state.lock();
+            match state.derived.values().map(|one| one.by_address.len()).sum() {
+                0..MANY_ENDPOINTS => every,
+                _ => (took * PAUSE_FACTOR).min(LONGEST_PAUSE),
+            }
+        };
+
+        let pause = tokio::task::spawn_blocking(compare).await.unwrap_or_else(|error| {
             tracing::error!(%error, "the periodic check of the kernel's network settings failed");
-        }
+            every
+        });
+        tokio::time::sleep_until(began + every.max(pause)).await;
     }
 }

@@ -84,6 +84,8 @@ impl Core {
                 route,
                 rules: None,
                 applied: Default::default(),
+                balancers: Default::default(),
+                routed: Default::default(),
                 unused: None,
             });
 
@@ -112,7 +114,7 @@ impl Core {
         let ids: Vec<_> = cluster.networks.keys().copied().collect();
         state.cluster = Some(Arc::new(cluster));
         for id in ids {
-            state.update_backends(id);
+            state.derive(id);
             state.rebuild_zone(&id.to_string());
         }
     }

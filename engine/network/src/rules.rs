@@ -15,6 +15,7 @@
 //! - Unlike in dockerd 28, the kernel also translates the connections of containers to published
 //!   ports, so a closed `INPUT` chain does not cut them off.
 
+pub mod balancers;
 pub mod bridge_sets;
 pub(crate) mod firewalld;
 pub mod host;

@@ -137,6 +137,8 @@ impl Core {
             route,
             rules: None,
             applied: Default::default(),
+            balancers: Default::default(),
+            routed: Default::default(),
             unused: Some((names, netfilter)),
         });
 

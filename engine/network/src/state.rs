@@ -1,6 +1,5 @@
 //! In-memory state of the controller: networks, sandboxes, endpoints, host ports and DNS names.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -13,17 +12,18 @@ use shoal_engine_sys::netlink::NetlinkSocket;
 use shoal_engine_sys::netns::Namespace;
 use shoal_engine_sys::nft::Table;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::id::{NetworkId, ServiceId, TaskId};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::addresses::overlay_subnets;
 use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
+use super::derived::{Derived, Viewpoint};
 use super::dns::forward::chosen_servers;
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
 use super::mesh::MeshPorts;
 use super::ports::PortTable;
 use super::probe::{Silent, Tally};
-use super::rules::sandbox::SandboxRules;
+use super::rules::sandbox::{SandboxBalancers, SandboxRules};
 use super::types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, PortPublish, SandboxOptions,
 };
@@ -96,6 +96,9 @@ pub(super) struct SandboxKernel {
     pub rules: Option<Table>,
     /// nftables rules that the kernel last received for this sandbox.
     pub applied: SandboxRules,
+    pub balancers: SandboxBalancers,
+    /// Subnets to which the sandbox has got a route, each with the id of its endpoint.
+    pub routed: BTreeSet<(String, ipnet::Ipv4Net)>,
     /// Sockets for the DNS server and for nftables. They are opened when the namespace is created,
     /// and moved out of this field when the sandbox first needs them.
     pub unused: Option<(Sockets, NetlinkSocket)>,
@@ -135,34 +138,13 @@ pub(super) struct State {
     pub mesh: MeshPorts,
     /// State of the cluster's networks; `None` until the agent first sends it.
     pub cluster: Option<Arc<ClusterNetworkState>>,
-    /// Backends of the services on each overlay network. Computed from `cluster` by
-    /// [`State::update_backends`].
-    pub serving: BTreeMap<NetworkId, Serving>,
+    /// Computed from `cluster` by [`State::derive`].
+    pub derived: BTreeMap<NetworkId, Derived>,
+    /// Nodes that the probes of the plain and of the encrypted networks do not reach.
+    pub blocked: [BTreeSet<NodeId>; 2],
     /// Answers of tasks while no manager could tell their state, and the tasks that get no traffic as a result.
     pub tally: Tally,
     pub silent: Silent,
-}
-
-/// Addresses of the endpoints that accept traffic, by service and in ascending order.
-pub(super) type Serving = BTreeMap<ServiceId, Vec<Ipv4Addr>>;
-
-/// Returns the backends of each service on a network.
-fn serving(network: &ClusterNetwork) -> Serving {
-    let mut found: BTreeMap<ServiceId, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-    for endpoint in network
-        .endpoints
-        .values()
-        .filter(|endpoint| endpoint.serving)
-    {
-        if let Some(service) = endpoint.service {
-            found.entry(service).or_default().insert(endpoint.addr);
-        }
-    }
-
-    found
-        .into_iter()
-        .map(|(service, addrs)| (service, addrs.into_iter().collect()))
-        .collect()
 }
 
 impl State {
@@ -487,47 +469,38 @@ impl State {
                 continue;
             }
 
-            let serving = self.serving.get(&network.record.id);
-            for (service, record) in &network.services {
-                let Some(addr) = record.virtual_ip else {
-                    continue;
-                };
-
-                let behind = serving.and_then(|serving| serving.get(service));
-                let behind = behind.map_or(&[][..], Vec::as_slice).iter().copied();
-                let ipv6_of = |addr| network.record.ipv6_of(addr).map(std::net::IpAddr::V6);
-                if let Some(addr) = ipv6_of(addr) {
-                    let behind = behind.clone().filter_map(ipv6_of).collect();
-                    rules.virtual_addresses.insert(addr, behind);
-                }
-                let behind = behind.map(Into::into).collect();
-                rules.virtual_addresses.insert(addr.into(), behind);
-            }
+            let derived = self.derived.get(&network.record.id);
+            rules
+                .virtual_addresses
+                .extend(derived.map(|one| one.virtual_addresses.clone()));
         }
 
         rules
     }
 
-    /// Updates the DNS names of an overlay network and the backends of its services. All sandboxes share the
-    /// result.
-    pub(super) fn update_backends(&mut self, id: NetworkId) {
+    /// Updates the tables, DNS names and backends of an overlay network. All sandboxes share the result.
+    pub(super) fn derive(&mut self, id: NetworkId) {
         // The zone with this id has the names of the instance.
         if self.instance_spec(id).is_some() {
             return;
         }
 
-        let Some(mut network) = self.cluster_network(id).map(Cow::Borrowed) else {
-            self.serving.remove(&id);
+        let cluster = self.cluster.as_ref();
+        let Some((cluster, network)) = cluster.and_then(|all| Some((all, all.networks.get(&id)?)))
+        else {
+            self.derived.remove(&id);
             return;
         };
-        if let Some(silent) = self.silent.get(&id) {
-            Arc::make_mut(&mut network.to_mut().endpoints)
-                .retain(|owner, _| !silent.contains(owner));
-        }
 
-        let (zone, serving) = (Zone::of_cluster(&network), serving(&network));
-        Arc::make_mut(&mut self.zones).insert(id.to_string(), Arc::new(zone));
-        self.serving.insert(id, serving);
+        let viewpoint = Viewpoint {
+            node: cluster.node_id,
+            has_ipv6_underlay: cluster.data_path_addr.is_ipv6(),
+            blocked: self.blocked[usize::from(network.record.tunnel.is_some())].clone(),
+            silent: self.silent.get(&id).cloned().unwrap_or_default(),
+        };
+        let derived = self.derived.entry(id).or_default();
+        derived.follow(network, viewpoint);
+        Arc::make_mut(&mut self.zones).insert(id.to_string(), Arc::new(derived.zone.clone()));
     }
 
     /// Returns whether a network has endpoints.

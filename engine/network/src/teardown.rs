@@ -72,6 +72,7 @@ impl Core {
             let mut state = self.state.lock();
             state.networks.clear();
             state.cluster = None;
+            state.derived.clear();
             state.mesh = Default::default();
             state.ports = Default::default();
         }

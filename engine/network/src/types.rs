@@ -10,11 +10,9 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
-use shoal_proto::assignment::{
-    EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
-};
 use shoal_proto::bandwidth::Bandwidth;
-use shoal_proto::encryption::PeerRecord;
+pub use shoal_proto::cluster_network::ClusterNetwork;
+use shoal_proto::cluster_network::Published;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::spec::Protocol;
 
@@ -277,20 +275,7 @@ pub struct ClusterNetworkState {
     /// Overlay networks that this node needs.
     pub networks: BTreeMap<NetworkId, ClusterNetwork>,
     /// Ports that services publish through the routing mesh.
-    pub published: BTreeMap<ServiceId, PublishedRecord>,
-}
-
-/// An overlay network with its endpoints on all nodes and its services.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterNetwork {
-    pub record: NetworkRecord,
-    /// Endpoints on all nodes of the cluster.
-    pub endpoints: Arc<BTreeMap<EndpointOwner, EndpointRecord>>,
-    /// Services that are attached to the network.
-    pub services: BTreeMap<ServiceId, ServiceRecord>,
-    /// The nodes of an encrypted network that have a key, this one included.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub peers: BTreeMap<NodeId, PeerRecord>,
+    pub published: Published,
 }
 
 /// Result of comparing the kernel's state with the wanted state.

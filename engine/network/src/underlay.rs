@@ -1,11 +1,11 @@
 //! Reads the links and routes of the host, on which the overlay networks are built.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
-use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
+use shoal_engine_sys::ip::{self, IpVersion};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, conntrack, link};
 use shoal_proto::host_network::ETHERNET_MTU;
 
 use super::addresses::{routed_networks, v4_net};
@@ -37,6 +37,35 @@ impl Core {
 
         let mtu = link::find_index(&mut route, index)?.map(|found| found.mtu);
         Ok(mtu.filter(|mtu| *mtu <= JUMBO_MTU).unwrap_or(ETHERNET_MTU))
+    }
+
+    /// Returns both ends of the host's tracked IPv4 connections, without the containers of this daemon, and the
+    /// subnets of its bridges.
+    pub(super) fn host_contacts(&self) -> Result<(BTreeSet<Ipv4Addr>, Vec<Ipv4Net>)> {
+        let socket = self.host.enter(|| NetlinkSocket::open(Family::Netfilter))?;
+        let mut socket = socket.map_err(NetworkError::io("open a netlink socket"))?;
+        // A kernel that has never tracked a connection may refuse the question.
+        let connections = conntrack::list(&mut socket)
+            .inspect_err(
+                |error| tracing::debug!(%error, "cannot list the connections of this host"),
+            )
+            .unwrap_or_default()
+            .into_iter();
+        let mut ends = BTreeSet::from_iter(
+            connections
+                .flat_map(|one| [one.source, one.destination])
+                .filter_map(ip::v4),
+        );
+
+        let state = self.state.lock();
+        let own = Vec::from_iter(
+            state
+                .bridges()
+                .flat_map(|(_, bridge)| bridge.layout.nets().filter_map(v4_net)),
+        );
+        drop(state);
+        ends.retain(|addr| !own.iter().any(|subnet| subnet.contains(addr)));
+        Ok((ends, own))
     }
 
     /// Returns the networks to which the host has routes, without those of this daemon.

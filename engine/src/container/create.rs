@@ -38,7 +38,11 @@ pub(crate) async fn create(
 
     let image = find_image(inner, &request)?;
     inner.images.note_use(&image.id);
-    let id = inner.new_id();
+    let id = format!(
+        "{}{}",
+        request.id_prefix,
+        &inner.new_id()[request.id_prefix.len()..]
+    );
     let is_any_platform = request.platform.is_empty();
     let (record, mut warnings) = plan(inner, &id, request, &image)?;
     let mounted = record.mounts.iter().filter_map(|mount| mount.image);

@@ -172,7 +172,7 @@ impl Networks {
             data_path_addr: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             data_path_port: 4789,
             networks: BTreeMap::new(),
-            published: BTreeMap::new(),
+            published: Default::default(),
         };
         self.inner.networks.apply_cluster(nothing).await
     }

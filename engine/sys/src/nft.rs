@@ -37,7 +37,7 @@ pub struct Ruleset {
     /// Sets and maps, by name.
     pub sets: BTreeMap<String, Arc<Set>>,
     /// Chains, by name.
-    pub chains: BTreeMap<String, Arc<Chain>>,
+    pub chains: Chains,
 }
 
 impl Ruleset {
@@ -63,6 +63,9 @@ impl Ruleset {
         self.chains.insert(name.into(), chain.into());
     }
 }
+
+/// Chains by name. As with [`Elements`], comparing a changed copy with its original takes time only for the changes.
+pub type Chains = imbl::OrdMap<String, Arc<Chain>>;
 
 /// Type of a component of a key or value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -335,6 +338,8 @@ pub enum Match {
     Vni(u32),
     /// The UDP packet has another number there. A shorter packet meets neither of the two conditions.
     NotVni(u32),
+    /// The VXLAN packet carries a frame whose source MAC address ends with these four bytes.
+    FrameSource([u8; 4]),
     /// The first of so many packets that reach this condition.
     OneOf(u32),
 }
@@ -358,6 +363,8 @@ pub enum Action {
     Balance(Vec<IpAddr>, Option<u16>),
     /// Replaces the source address with that of the link through which the packet leaves.
     Masquerade,
+    /// Replaces the source address with this one.
+    SendFrom(IpAddr),
     /// Gives the connection the mark that a map holds for the key.
     MarkConnection(Vec<Field>, String),
     /// Gives the packet the mark of its connection.

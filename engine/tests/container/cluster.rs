@@ -43,7 +43,7 @@ fn underlay(node: u128) -> IpAddr {
 pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
     let endpoint = |(last, node): &(u8, u128)| {
         let owner = EndpointOwner::Task(TaskId::from_bits(u128::from(*last)));
-        let record = EndpointRecord {
+        EndpointRecord {
             network: network(),
             owner,
             addr: addr(*last),
@@ -54,10 +54,10 @@ pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
             aliases: Vec::new(),
             serving: true,
             lost: false,
+            listed_early: false,
             answers_probes: false,
             former_ports: Vec::new(),
-        };
-        (owner, record)
+        }
     };
     let service = ServiceRecord {
         network: network(),
@@ -84,6 +84,7 @@ pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         ingress: false,
         attachable: true,
         node_address: None,
+        former_owners: Vec::new(),
     };
     ClusterNetworkState {
         node_id: NodeId::from_bits(HERE),
@@ -92,14 +93,12 @@ pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         networks: [(
             network(),
             ClusterNetwork {
-                record,
-                endpoints: Arc::new(endpoints.iter().map(endpoint).collect()),
-                services: [(ServiceId::from_bits(5), service)].into(),
-                peers: BTreeMap::new(),
+                services: [(service.service, Arc::new(service))].into_iter().collect(),
+                ..ClusterNetwork::new(record, endpoints.iter().map(endpoint))
             },
         )]
         .into(),
-        published: BTreeMap::new(),
+        published: Default::default(),
     }
 }
 
@@ -251,12 +250,14 @@ fn with_guest(mut state: ClusterNetworkState) -> ClusterNetworkState {
         aliases: vec!["alias".to_owned()],
         serving: false,
         lost: false,
+        listed_early: false,
         answers_probes: false,
         former_ports: Vec::new(),
     };
-    state.networks.values_mut().for_each(|network| {
-        drop(Arc::make_mut(&mut network.endpoints).insert(owner, record.clone()))
-    });
+    state
+        .networks
+        .values_mut()
+        .for_each(|network| drop(network.endpoints.insert(owner, Arc::new(record.clone()))));
     state
 }
 

@@ -100,11 +100,8 @@ impl Site {
 
         let encrypted = state.networks.get_mut(&network()).unwrap();
         encrypted.record.tunnel = Some(TunnelSpec::default());
-        for (endpoint, number) in Arc::make_mut(&mut encrypted.endpoints)
-            .values_mut()
-            .zip(1..)
-        {
-            endpoint.node_addr = Some(self.address(number));
+        for (owner, number) in encrypted.endpoints.clone().keys().zip(1..) {
+            Arc::make_mut(&mut encrypted.endpoints[owner]).node_addr = Some(self.address(number));
         }
         for &(number, key) in &self.keys {
             let address = Ipv4Addr::new(100, 64, 0, number);

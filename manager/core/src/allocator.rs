@@ -8,30 +8,43 @@
 //! Searches go round-robin, so a released value is reused as late as possible. By then, caches that
 //! assign the value to its old owner have expired. The address of a task is released when the agent
 //! reports the end of the task, or when the node is known to be lost. A task that was only told to
-//! stop keeps its address.
+//! stop keeps its address. A full network first tries to grow ([`growth`]), and then takes addresses back from lost
+//! nodes ([`reclaim`](crate::reclaim)).
 
 mod former;
+mod growth;
 mod ipv6;
 mod network;
+mod pool;
 mod service;
 mod task;
 
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
+use shoal_proto::id::NetworkId;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::subnets::Subnets;
 
+use crate::draft::Draft;
 use crate::store::Store;
 
 pub(crate) use former::{former_networks, has_former_networks};
+pub use growth::Shortage;
+pub(crate) use growth::{check_addition, check_support, grown, with_subnet};
 pub(crate) use ipv6::overlapping_ipv6;
-pub(crate) use network::{
-    allocate_networks, allocate_nodes, find_subnet, mesh_subnet, overlapping,
-};
-pub(crate) use service::{allocate_service, has_former_address, incomplete_reason};
+pub(crate) use network::{allocate_networks, allocate_nodes};
+pub(crate) use pool::{find_subnet, mesh_subnet, overlapping};
+pub(crate) use service::{allocate_service, has_former_address};
 pub(crate) use task::{allocate_tasks, first_status};
 
+/// Takes addresses of a full network back, and returns whether it found any. That needs the planners which build on the
+/// allocator, so their caller passes it in.
+pub(crate) type Reclaim = fn(&mut Draft<'_>, NetworkId) -> bool;
+
+/// Each container gets a route to each subnet of its networks.
+pub(crate) const MAX_SUBNETS: usize = 64;
 /// First VXLAN identifier, as in Swarm.
 pub(crate) const FIRST_VNI: u32 = 4_096;
 /// Last VXLAN identifier. The identifiers have 24 bits.
@@ -70,26 +83,30 @@ pub(crate) fn list_subnets(subnets: Subnets<'_>) -> String {
     texts.join(", ")
 }
 
-/// Returns a free address of a network, or the reason why none is available. The address must be
-/// free in `base`, which is the current state, and in `store`, which includes the planned changes.
-pub(crate) fn free_address(
-    base: &Store,
-    store: &Store,
-    network: &Network,
-) -> Result<Ipv4Addr, String> {
-    let name = &network.spec.name;
-    let Some(subnets) = network.subnets() else {
-        return Err(format!(
-            "network {name} has no subnet: the address pools have no free one"
-        ));
-    };
-    let ranges = usable_ranges(network, subnets);
-    let free = match store.addresses(network.id) {
+/// Returns a free address of a network. The address must be free in `base`, which is the current state, and in
+/// `store`, which includes the planned changes.
+pub(crate) fn free_address(base: &Store, store: &Store, network: &Network) -> Option<Ipv4Addr> {
+    let ranges = usable_ranges(network, network.subnets()?);
+    match store.addresses(network.id) {
         Some(space) => space.next_free(base.addresses(network.id), &ranges),
         None => ranges.first().map(|(first, _)| *first),
-    };
-    free.ok_or_else(|| {
-        let subnets = list_subnets(subnets);
-        format!("network {name} has no free address left in {subnets}")
-    })
+    }
+}
+
+/// Returns a free address with its prefix length, or the reason why none is available. A full network grows if it can.
+fn allocate_address(draft: &mut Draft<'_>, id: NetworkId) -> Result<Ipv4Net, String> {
+    loop {
+        let network = draft.store.network(id);
+        let network = network.ok_or_else(|| format!("network {id} not found"))?;
+        let free = free_address(draft.base(), &draft.store, network);
+        if let Some(found) = free.and_then(|addr| network.subnets()?.with_prefix(addr)) {
+            return Ok(found);
+        }
+
+        let revision = draft.revision();
+        draft.put_network(grown(&draft.store, network)?);
+        if draft.revision() == revision {
+            return Err(format!("network {id} waits for a further subnet"));
+        }
+    }
 }

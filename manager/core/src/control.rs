@@ -166,6 +166,7 @@ pub fn plan_request(
         ControlRequest::RemoveStack(name) => stack::remove(store, name, context.now),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),
+        ControlRequest::AddSubnets { id, subnets } => resource::add_subnets(store, *id, subnets),
         ControlRequest::CreateSecret(spec) => resource::create_secret(store, spec, ids),
         ControlRequest::UpdateSecret {
             id,

@@ -274,30 +274,34 @@ impl Hub {
         touched.spread_tunnel(old, &new);
         touched.spread_services(old, &new);
         touched.spread_backends(old, &new);
-        let mut changes = BTreeMap::new();
+        let mut changes = Vec::new();
         for (network, items) in network_items(old, &new, &touched) {
-            changes.insert(network, Arc::new(self.contents.update(network, items)));
+            let mut nodes = members(&new, network);
+            nodes.retain(|node| self.sequences.contains_key(node));
+            if nodes.is_empty() {
+                self.contents.forget(network);
+            } else {
+                changes.push((
+                    network,
+                    nodes,
+                    Arc::new(self.contents.update(&new, network, items)),
+                ));
+            }
         }
 
         let mut per_node: BTreeMap<NodeId, Difference> = BTreeMap::new();
         let arrivals = self.populations(old, &touched, &mut per_node);
-        for (network, shared) in changes {
-            let mut is_needed = false;
-            for node in members(&new, network) {
-                if !self.sequences.contains_key(&node) {
-                    continue;
-                }
-
-                is_needed = true;
-                // A node that is new on the network gets the complete contents.
-                if !arrivals.contains(&(network, node)) {
-                    let difference = per_node.entry(node).or_default();
-                    difference.shared.push(Arc::clone(&shared));
-                }
-            }
-
-            if !is_needed {
-                self.contents.forget(network);
+        for (network, nodes, shared) in changes {
+            // A node that is new on the network gets the complete contents.
+            for node in nodes
+                .into_iter()
+                .filter(|node| !arrivals.contains(&(network, *node)))
+            {
+                per_node
+                    .entry(node)
+                    .or_default()
+                    .shared
+                    .push(Arc::clone(&shared));
             }
         }
 
@@ -348,11 +352,9 @@ impl Hub {
             let after = Needs::of(&new, *node);
             population(old, &new, *node, (&before, &after), &mut difference.own);
             for id in before.networks.difference(&after.networks) {
-                let left = departures.entry(*id).or_insert_with(|| {
-                    let items = record::contents(old, *id);
-                    let keys = items.iter().map(AssignmentItem::key).collect();
-                    Arc::new(Shared::new(Vec::new(), keys))
-                });
+                let left = departures
+                    .entry(*id)
+                    .or_insert_with(|| Arc::new(contents::departure(old, *id)));
                 difference.shared.push(Arc::clone(left));
             }
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
-use shoal_proto::id::{IdSource, NodeId, ServiceId, TaskId, VolumeId};
-use shoal_proto::object::{Service, Task, TaskStatus, Volume};
+use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId, TaskId, VolumeId};
+use shoal_proto::object::{Network, Service, Task, TaskStatus, Volume};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -37,6 +37,7 @@ pub(crate) struct Draft<'a> {
     task_at: ByTask,
     service_at: HashMap<ServiceId, usize>,
     volumes: BTreeMap<VolumeId, Volume>,
+    networks: BTreeMap<NetworkId, Network>,
     waiting: Vec<Waiting>,
     timers: BTreeMap<Due, Timestamp>,
     failed: Option<ApplyError>,
@@ -85,6 +86,7 @@ impl<'a> Draft<'a> {
             task_at: ByTask::default(),
             service_at: HashMap::new(),
             volumes: BTreeMap::new(),
+            networks: BTreeMap::new(),
             waiting: Vec::new(),
             timers: BTreeMap::new(),
             failed: None,
@@ -142,6 +144,10 @@ impl<'a> Draft<'a> {
         });
         self.changes.splice(..0, puts);
 
+        // A node has to know a subnet before a task with an address in it, even if the plan takes several entries.
+        self.changes
+            .splice(..0, self.networks.into_values().map(Change::update));
+
         Plan {
             changes: self.changes,
             waiting: self.waiting,
@@ -185,17 +191,15 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Gives the next tasks their random ids in ascending order. Each raft entry then changes neighbours in the store's
+    /// Gives the next tasks their ids in ascending order. Each raft entry then changes neighbours in the store's
     /// trees, instead of copying a path for each task.
     pub(crate) fn expect_tasks(&mut self, count: u64) {
-        self.task_ids = (0..count).map(|_| TaskId::generate(self.ids)).collect();
+        self.task_ids = (0..count).map(|_| self.ids.next_task()).collect();
         self.task_ids.sort_unstable_by_key(|id| Reverse(*id));
     }
 
     pub(crate) fn task_id(&mut self) -> TaskId {
-        self.task_ids
-            .pop()
-            .unwrap_or_else(|| TaskId::generate(self.ids))
+        self.task_ids.pop().unwrap_or_else(|| self.ids.next_task())
     }
 
     pub(crate) fn new_task(&mut self, task: NewTask) {
@@ -338,6 +342,18 @@ impl<'a> Draft<'a> {
                 self.service_at.insert(id, self.changes.len());
                 self.changes.push(change);
             }
+        }
+    }
+
+    /// Changes the allocation of an existing network.
+    pub(crate) fn put_network(&mut self, mut network: Network) {
+        let Some(stored) = self.base.network(network.id) else {
+            return;
+        };
+
+        if self.apply(&Change::put(network.clone())) {
+            network.meta = stored.meta;
+            self.networks.insert(network.id, network);
         }
     }
 

@@ -9,7 +9,7 @@ use shoal_proto::host_network::{
     ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
 };
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState};
+use shoal_proto::object::{Network, Node, NodeState};
 use shoal_proto::spec::Protocol;
 
 use crate::encryption;
@@ -34,23 +34,52 @@ pub(crate) fn answers_probes(node: &Node) -> bool {
     node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)
 }
 
-/// Returns the networks to which any host has a route.
-pub(crate) fn subnets(store: &Store) -> Vec<Ipv4Net> {
-    let reports = store.nodes().filter_map(|node| report(node));
-    let distinct: BTreeSet<_> = reports.flat_map(|host| &host.subnets).collect();
-    distinct.into_iter().copied().collect()
+/// Returns whether the release of a node would reach only the first subnet of the routing mesh.
+pub(crate) fn is_too_old_for(mesh: &Network, node: &Node) -> bool {
+    mesh.needed_feature() == Some(Feature::Growth)
+        && node.description.is_some()
+        && !node.supports(Feature::Growth)
+}
+
+/// Returns the networks that the hosts use: their bridges, their contacts, and those of their routes that count.
+pub(crate) fn subnets(store: &Store, counts: impl Fn(&Ipv4Net) -> bool) -> Vec<Ipv4Net> {
+    let mut distinct = BTreeSet::new();
+    for host in store.nodes().filter_map(|node| report(node)) {
+        distinct.extend(host.subnets.iter().copied().filter(&counts));
+        distinct.extend(host.contacted.iter().flatten());
+    }
+    distinct.into_iter().collect()
+}
+
+/// Returns whether the stored report of a node was made below level 4, which drops its contacts.
+pub(crate) fn lacks_contacts(node: &Node) -> bool {
+    report(node).is_some_and(|host| host.contacted.is_none())
+}
+
+/// Describes a network of a host that this subnet would hide from containers.
+pub fn hidden_network(store: &Store, subnet: Ipv4Net) -> Option<String> {
+    let overlaps = |other: &&Ipv4Net| other.contains(&subnet) || subnet.contains(*other);
+    let (node, used) = store.nodes().find_map(|node| {
+        let host = report(node)?;
+        Some((
+            node.id,
+            host.subnets
+                .iter()
+                .chain(host.contacted.iter().flatten())
+                .find(overlaps)?,
+        ))
+    })?;
+    Some(format!(
+        "subnet {subnet} overlaps the network {used} of node {}, so containers cannot reach machines in this subnet",
+        store.node_name(node)
+    ))
 }
 
 /// Returns a warning if an overlay network with this subnet hides machines from its containers.
 pub fn overlap_warning(store: &Store, subnet: Ipv4Net) -> Option<String> {
-    let overlaps = |other: &&Ipv4Net| other.contains(&subnet) || subnet.contains(*other);
-    let (node, routed) = store
-        .nodes()
-        .find_map(|node| Some((node.id, report(node)?.subnets.iter().find(overlaps)?)))?;
+    let hidden = hidden_network(store, subnet)?;
     Some(format!(
-        "subnet {subnet} overlaps the network {routed} of node {}, so containers cannot reach machines \
-         in this subnet: if they have to, create the network again with another --subnet",
-        store.node_name(node)
+        "{hidden}: if they have to, create the network again with another --subnet"
     ))
 }
 

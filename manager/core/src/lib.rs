@@ -43,6 +43,7 @@ mod orchestrator;
 pub mod plan;
 pub mod privileges;
 mod reaper;
+mod reclaim;
 pub mod reconcile;
 pub mod recovery;
 mod restart;
@@ -63,4 +64,5 @@ mod update;
 pub mod validate;
 pub mod volumes;
 
+pub use allocator::Shortage;
 pub use slot::is_up_to_date;

@@ -30,7 +30,8 @@ use crate::rollout::rebalance;
 use crate::slot::Freshness;
 use crate::store::Store;
 use crate::{
-    allocator, drain, enforcer, job, mover, orchestrator, reaper, scheduler, stack, standby, update,
+    allocator, drain, enforcer, job, mover, orchestrator, reaper, reclaim, scheduler, stack,
+    standby, update,
 };
 
 /// The objects that a pass of the planners has to check.
@@ -90,6 +91,10 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
         standby::review(&mut draft, *node);
     }
 
+    if !dirty.nodes.is_empty() {
+        reclaim::forget_returned(&mut draft);
+    }
+
     let networks: Vec<NetworkId> = dirty.networks.iter().copied().collect();
     allocator::allocate_networks(&mut draft, &networks);
     for service in &dirty.services {
@@ -97,7 +102,7 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     }
 
     let nodes: Vec<NodeId> = nodes_for_ingress(store, &dirty);
-    allocator::allocate_nodes(&mut draft, &nodes);
+    allocator::allocate_nodes(&mut draft, &nodes, reclaim::reclaim);
     enforcer::enforce(&mut draft, &dirty.nodes, &dirty.specs);
     orchestrate(&mut draft, &mut dirty);
     place(&mut draft, &dirty);
@@ -119,6 +124,13 @@ fn nodes_for_ingress(store: &Store, dirty: &Dirty) -> Vec<NodeId> {
     };
     if !dirty.networks.is_empty() || dirty.services.iter().any(publishes) {
         store.nodes().map(|node| node.id).collect()
+    } else if dirty.capacity && store.has_published_ports() {
+        // A released address may serve a node that has found the mesh full.
+        let waiting = store.nodes().filter(|node| node.ingress_address.is_none());
+        waiting
+            .map(|node| node.id)
+            .chain(dirty.nodes.iter().copied())
+            .collect()
     } else {
         dirty.nodes.iter().copied().collect()
     }
@@ -224,9 +236,7 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
     if Flaw::MissedWakeUp.is_planted() {
         groups.retain(|id| draft.store.tasks_unallocated().any(|new| new.0 == *id));
     }
-    for service in &groups {
-        allocator::allocate_tasks(draft, *service);
-    }
+    allocator::allocate_tasks(draft, &groups, reclaim::reclaim);
 
     let sources = dirty.nodes.union(&dirty.sources).copied();
     let reservations = mover::reconcile(draft, sources, &mut groups);

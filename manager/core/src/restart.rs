@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
 use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -242,7 +241,7 @@ pub(crate) fn restart(
         message,
         ..TaskStatus::default()
     };
-    let id = TaskId::generate(draft.ids);
+    let id = draft.ids.next_task();
     let mut new = NewTask {
         id,
         service_id: service.id,

@@ -6,6 +6,7 @@ mod deployment;
 mod diagnosis;
 mod disk_pressure;
 mod global;
+mod growth;
 mod hosts;
 mod interruptions;
 mod job;

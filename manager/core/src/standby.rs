@@ -126,6 +126,11 @@ pub(crate) fn holds_slot(draft: &mut Draft<'_>, slot: &[Arc<Task>]) -> bool {
     holds
 }
 
+/// Returns the time from which the silence of a node cannot be the fault of the managers.
+pub(crate) fn end_of_cut_off(draft: &Draft<'_>) -> shoal_proto::time::Timestamp {
+    draft.cut_off_at().after(RETURN)
+}
+
 fn is_replaceable(draft: &mut Draft<'_>, task: &Task, slot: &[Arc<Task>]) -> bool {
     let is_silent = |task: &Task| {
         let node = task.node_id.and_then(|id| draft.store.node(id));
@@ -139,7 +144,7 @@ fn is_replaceable(draft: &mut Draft<'_>, task: &Task, slot: &[Arc<Task>]) -> boo
 
     let mut start = replacement.not_before;
     if is_silent(task) {
-        start = start.max(draft.cut_off_at().after(RETURN));
+        start = start.max(end_of_cut_off(draft));
     }
     if start > draft.now {
         draft.wake(Due::Slot(SlotKey::of(task)), start);

@@ -20,7 +20,7 @@ use shoal_proto::spec::{ClusterSpec, ConfigSpec, NodeSpec, SecretSpec};
 use crate::store::Store;
 
 pub use level::{cluster_level, service_level};
-pub use network::{awaits_removal, network, network_removal};
+pub use network::{added_subnet, awaits_removal, network, network_removal};
 pub use service::{service, service_update, service_warnings};
 
 /// Largest spec in bytes, as in Swarm: it has to fit into a log entry.

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::ca::service::{due_role, removed};
+use crate::dispatcher::Form;
 use crate::dispatcher::allowance::Allowance;
 use crate::dispatcher::{OUTBOUND, Outbound, flood, message};
 use crate::inner::Inner;
@@ -46,7 +47,7 @@ pub(crate) enum Command {
         node: NodeId,
         session: u64,
         outbound: Outbound,
-        reads_packed: bool,
+        form: Form,
     },
     /// The session ended.
     Detach { node: NodeId, session: u64 },
@@ -55,8 +56,7 @@ pub(crate) enum Command {
 struct Attached {
     session: u64,
     outbound: Outbound,
-    /// Whether the agent reads packed assignments.
-    reads_packed: bool,
+    form: Form,
     /// The session state that the agent knows.
     state: (Arc<Common>, NodeRole),
 }
@@ -219,7 +219,7 @@ async fn catch_up(inner: Arc<Inner>, node: NodeId, attached: Attached) {
     let Attached {
         session,
         outbound,
-        reads_packed,
+        form,
         ..
     } = attached;
     let room = tokio::time::timeout(CATCH_UP, outbound.reserve_many(OUTBOUND));
@@ -230,7 +230,7 @@ async fn catch_up(inner: Arc<Inner>, node: NodeId, attached: Attached) {
                 node,
                 session,
                 outbound,
-                reads_packed,
+                form,
             })
             .await;
     } else if let Some(live) = inner.dispatcher.sessions().current(node, session) {
@@ -330,7 +330,7 @@ impl HubTask {
                 node,
                 session,
                 outbound,
-                reads_packed,
+                form,
             } => {
                 // A newer session of the same node may have replaced this one before the command
                 // arrived.
@@ -356,7 +356,7 @@ impl HubTask {
                     Attached {
                         session,
                         outbound,
-                        reads_packed,
+                        form,
                         state: (common, role),
                     },
                 );
@@ -368,11 +368,11 @@ impl HubTask {
     }
 
     fn send_set(&mut self, node: NodeId, set: &Assignments) {
-        let reads_packed = self.attached.get(&node).is_some_and(|to| to.reads_packed);
-        let message = if reads_packed {
-            Message::Packed(set.pack())
-        } else {
-            Message::Assignments(set.encode().into())
+        let message = match self.attached.get(&node).map(|to| to.form) {
+            Some(Form::Compact) => Message::Compact(set.compact()),
+            Some(Form::Packed) => Message::Packed(set.pack()),
+            Some(Form::Plain) => Message::Assignments(set.encode().into()),
+            None => return,
         };
         self.send(node, message);
     }

@@ -136,7 +136,7 @@ impl DispatcherService {
             id: self.0.dispatcher.new_session_id(),
             outbound,
             closing: watch::Sender::new(None),
-            reads_packed: hello.reads_packed,
+            form: super::Form::of(&hello),
             description,
             // The agent of this node connects over the loopback interface.
             addr: if node == self.0.node_id() {

@@ -289,7 +289,7 @@ impl Session {
             node: self.node,
             session: self.handle.id,
             outbound: self.handle.outbound.clone(),
-            reads_packed: self.handle.reads_packed,
+            form: self.handle.form,
         };
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub.send(command).await;

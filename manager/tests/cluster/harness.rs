@@ -478,6 +478,7 @@ impl Agent {
             description: codec::encode(&description).into(),
             reads_packed: true,
             reads_parts: false,
+            reads_compact: false,
             seen_version,
         };
         sender
@@ -555,7 +556,7 @@ async fn listen(
         };
         let mut updates = Vec::new();
         match message {
-            Some(FromManager::Part(_) | FromManager::Heartbeat(_)) => {
+            Some(FromManager::Part(_) | FromManager::Heartbeat(_) | FromManager::Compact(_)) => {
                 panic!("not asked for")
             }
             Some(FromManager::Session(session)) => state.lock().session = Some(session),

@@ -18,6 +18,7 @@ pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const ENCRYPT_NETWORKS: &str = "shoal.encrypt-networks";
 pub const ENCRYPTION_KEY_GENERATION: &str = "shoal.encryption-key-generation";
 pub const ENCRYPTION_PORT: &str = "shoal.encryption-port";
+pub const EXCLUDE_SUBNETS: &str = "shoal.exclude-subnets";
 pub const HEARTBEAT_RATE: &str = "shoal.heartbeat-rate";
 pub const HOLD_LEVEL: &str = "shoal.hold-level";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
@@ -25,7 +26,7 @@ pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const VOLUME_BANDWIDTH: &str = "shoal.volume-bandwidth";
 
 impl Extended for ClusterSpec {
-    const GROUPS: &'static [Group<Self>] = &[NODES, UPGRADES, ENCRYPTION, VOLUMES, images::GROUP];
+    const GROUPS: &'static [Group<Self>] = &[NODES, UPGRADES, NETWORKS, VOLUMES, images::GROUP];
 
     fn labels(&self) -> &Labels {
         &self.labels
@@ -34,7 +35,7 @@ impl Extended for ClusterSpec {
 
 /// The settings that stay if an update omits their labels. SDKs send only the labels that their
 /// caller names, which must not switch encryption, the image policy or `follow` off, nor let the level rise.
-pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[UPGRADES, ENCRYPTION, VOLUMES, images::GROUP];
+pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[UPGRADES, NETWORKS, VOLUMES, images::GROUP];
 
 const NODES: Group<ClusterSpec> = Group {
     heading: "Nodes",
@@ -113,9 +114,20 @@ const UPGRADES: Group<ClusterSpec> = Group {
     }],
 };
 
-const ENCRYPTION: Group<ClusterSpec> = Group {
+const NETWORKS: Group<ClusterSpec> = Group {
     heading: "Networks",
     rows: &[
+        Extension {
+            label: EXCLUDE_SUBNETS,
+            help: "Ranges from which overlay networks get no automatic subnets",
+            flag: Flag::Text("CIDR,...|none"),
+            values: "up to 256 IPv4 subnets with commas between them, or none",
+            default: "none",
+            example: "10.1.0.0/16,10.20.0.0/14",
+            below: Below::Waits(Feature::Growth),
+            set: set_excluded_subnets,
+            reset: |spec| spec.excluded_subnets.clear(),
+        },
         Extension {
             label: ENCRYPT_NETWORKS,
             help: "Encrypt the traffic of all overlay networks, including the routing mesh",
@@ -234,6 +246,15 @@ fn set_volume_bandwidth(spec: &mut ClusterSpec, text: &str) -> Option<()> {
         rate => Some(Rate::parse(rate)?.bytes_per_second()),
     };
     Some(())
+}
+
+fn set_excluded_subnets(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let subnet = |text: &str| Some(text.trim().parse::<ipnet::Ipv4Net>().ok()?.trunc());
+    let subnets: Vec<_> = match text.eq_ignore_ascii_case("none") {
+        true => Vec::new(),
+        false => text.split(',').map(subnet).collect::<Option<_>>()?,
+    };
+    (subnets.len() <= 256).then(|| spec.excluded_subnets = subnets)
 }
 
 fn set_encrypt_networks(spec: &mut ClusterSpec, text: &str) -> Option<()> {

@@ -9,6 +9,7 @@ use crate::job::{Missed, Overlap};
 use crate::level::Feature;
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
 
+pub const DNS_TASKS: &str = "shoal.dns-tasks";
 pub const REBALANCE: &str = "shoal.rebalance";
 pub const SCHEDULE: &str = "shoal.schedule";
 pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
@@ -25,6 +26,7 @@ impl Extended for ServiceSpec {
         backups::GROUP,
         UPDATES,
         ports::GROUP,
+        NAMES,
         JOBS,
         host::GROUP,
     ];
@@ -46,6 +48,21 @@ const STORAGE: Group<ServiceSpec> = Group {
         below: Below::Warns(Feature::VolumeAffinity),
         set: set_volume_affinity,
         reset: |spec| spec.volume_affinity = None,
+    }],
+};
+
+const NAMES: Group<ServiceSpec> = Group {
+    heading: "Networks",
+    rows: &[Extension {
+        label: DNS_TASKS,
+        help: "Tasks that `tasks.NAME` lists; all includes those that are not healthy yet",
+        flag: Flag::Choice("TASKS", &["healthy", "all"]),
+        values: "healthy or all",
+        default: "healthy",
+        example: "all",
+        below: Below::Waits(Feature::Growth),
+        set: set_dns_tasks,
+        reset: |spec| spec.lists_starting_tasks = false,
     }],
 };
 
@@ -186,6 +203,15 @@ fn set_wait_for_port(spec: &mut ServiceSpec, text: &str) -> Option<()> {
 }
 
 /// The limit stays below the ten minutes for which an update lets a new task wait for the room of the old one.
+fn set_dns_tasks(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.lists_starting_tasks = match text.to_ascii_lowercase().as_str() {
+        "healthy" => false,
+        "all" => true,
+        _ => return None,
+    };
+    Some(())
+}
+
 fn set_stop_delay(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let time = parse_duration(text)?;
     let time_ms = NonZeroU32::new(time.as_millis().try_into().ok()?);

@@ -1,12 +1,13 @@
 //! Networks, and the connections of plain containers to them.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::id::{AttachmentId, NetworkId, NodeId};
+use crate::id::{AttachmentId, NetworkId, NodeId, TaskId};
 use crate::level::Feature;
 use crate::spec::NetworkSpec;
 use crate::subnets::{Subnet, Subnets};
@@ -47,7 +48,12 @@ impl Network {
             return Some(Feature::NodeLocalNetworks);
         }
 
-        (self.spec.ipv6 || self.spec.ipam.len() > 1).then_some(Feature::Subnets)
+        let has_several = self.subnets().is_some_and(|all| !all.further.is_empty());
+        if has_several && self.spec.ingress {
+            return Some(Feature::Growth);
+        }
+
+        (self.spec.ipv6 || self.spec.ipam.len() > 1 || has_several).then_some(Feature::Subnets)
     }
 }
 
@@ -68,6 +74,9 @@ pub struct NetworkAllocation {
     /// cluster had older releases then: each node follows its own link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_mtu: Option<u32>,
+    /// Tasks that may still run on lost nodes, each with the address that was taken back from it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reclaimed: BTreeMap<NodeId, Vec<(TaskId, Ipv4Addr)>>,
 }
 
 /// The connection of a plain container, which is not a task, to an attachable network. The node of

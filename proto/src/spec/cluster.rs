@@ -49,6 +49,9 @@ pub struct ClusterSpec {
     /// Limit for all volumes that one node sends; `None` if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_bytes_per_second: Option<u64>,
+    /// Parts of the address pools from which no network gets a subnet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded_subnets: Vec<Ipv4Net>,
     /// `None` if the operator has not chosen, which allows no devices and no privileges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_privileges: Option<super::ServicePrivileges>,
@@ -77,6 +80,7 @@ impl Default for ClusterSpec {
             drain_deadline: None,
             default_volume_affinity: None,
             volume_bytes_per_second: None,
+            excluded_subnets: Vec::new(),
             encryption: EncryptionSpec::default(),
             image_policy: ImagePolicy::default(),
         }

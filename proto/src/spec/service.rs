@@ -56,6 +56,9 @@ pub struct ServiceSpec {
     /// Whether new tasks count as running before they listen.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_port_wait: bool,
+    /// Whether `tasks.<service>` names tasks that have started, but are not healthy yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lists_starting_tasks: bool,
     /// Time that a task keeps running after it has left DNS and the load balancers; `None` if it stops at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_delay_ms: Option<NonZeroU32>,

@@ -384,6 +384,7 @@ impl Engine {
             format!("{} {}", tunnel.key_generation, self.hostname)
         );
         Some(Arc::new(HostNetwork {
+            contacted: Some(Vec::new()),
             tunnel_key: name.as_bytes().first_chunk().copied(),
             ..HostNetwork::default()
         }))

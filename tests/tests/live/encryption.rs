@@ -13,6 +13,7 @@ use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
+use crate::growth::host_network;
 use crate::host_networks::await_problems;
 use crate::mesh::shell;
 use crate::service::{PAGE, converged, fetch};
@@ -43,11 +44,6 @@ fn start_boxes<const N: usize>(lab: &Lab, hosts: [&str; N]) -> anyhow::Result<Ve
         boxes.push(lab.container_network(host, "box")?);
     }
     Ok(boxes)
-}
-
-fn host_network(lab: &Lab, host: &str) -> anyhow::Result<Namespace> {
-    let path = format!("/proc/{}/ns/net", lab.daemon(host)?);
-    Ok(Namespace::open(path.as_ref())?)
 }
 
 fn tunnel_keys() -> anyhow::Result<Vec<Vec<u8>>> {

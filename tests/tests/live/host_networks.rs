@@ -175,3 +175,48 @@ fn programs_of_the_host_keep_their_ports() -> anyhow::Result<()> {
     drop(host);
     lab.down()
 }
+
+#[test]
+fn a_network_sends_from_its_chosen_address_and_names_ignored_options() -> anyhow::Result<()> {
+    let lab = Lab::up_with("source", 1, 1, &["--no-cluster"])?;
+    lab.load_image(&["m1"])?;
+    for (host, last) in [("m1", 9), ("m1", 1), ("w1", 2)] {
+        let enable = "echo 0 >/proc/sys/net/ipv6/conf/eth0/disable_ipv6";
+        // The kernel itself would choose the first IPv4 address, and the last IPv6 address.
+        let add = format!(
+            "ip addr add 192.0.2.{}/24 dev eth0; ip addr add 2001:db8::{last}/64 dev eth0 nodad",
+            10 - last
+        );
+        shell(&lab, host, &format!("{enable}; {add}"))?;
+    }
+
+    let options = "-o com.docker.network.host_ipv4=192.0.2.9 -o com.docker.network.host_ipv6=2001:db8::9 -o colour=red";
+    let said = lab
+        .own_cli("m1", &format!("network create --ipv6 {options} mail"))?
+        .err;
+    ensure!(
+        said.trim().ends_with("ignores these options: \"colour\""),
+        "{said}"
+    );
+    lab.ok(
+        "m1",
+        &format!(
+            "run -d --name mail --network mail --init {} sleep 1d",
+            shoal_tests::image::NAME
+        ),
+    )?;
+
+    let other = crate::growth::host_network(&lab, "w1")?;
+    let container = lab.container_network("m1", "mail")?;
+    for (target, source) in [
+        ("192.0.2.8:25", "192.0.2.9"),
+        ("[2001:db8::2]:25", "2001:db8::9"),
+    ] {
+        let server = other.enter(|| std::net::TcpListener::bind(target))??;
+        let _client = container.enter(|| std::net::TcpStream::connect(target))??;
+        ensure!(server.accept()?.1.ip().to_string() == source);
+    }
+
+    drop((other, container));
+    lab.down()
+}

@@ -36,6 +36,7 @@ mod doctor;
 mod encryption;
 mod engine;
 mod exchange;
+mod growth;
 mod grpc;
 mod heartbeats;
 mod host_networks;

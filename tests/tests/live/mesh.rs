@@ -405,3 +405,23 @@ fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyh
     })?;
     lab.down()
 }
+
+#[test]
+fn no_request_takes_a_path_that_is_known_to_be_blocked() -> anyhow::Result<()> {
+    let lab = Lab::up("mesh-blocked", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.service("m1", "web", "--mode global -p 8080:80", &["sh", "-c", PAGE])?;
+    let answering = |tasks: usize| {
+        let pages = (0..6).map(|_| fetch(&lab, "w1", "http://127.0.0.1:8080/"));
+        let pages = pages.collect::<anyhow::Result<std::collections::BTreeSet<_>>>()?;
+        ensure!(pages.len() == tasks, "{pages:?}");
+        Ok(())
+    };
+    until(30, "both tasks answer", || answering(2))?;
+
+    shell(&lab, "w1", "iptables -A INPUT -p udp --dport 4789 -j DROP")?;
+    until(60, "the node's own task gets all requests", || answering(1))?;
+    shell(&lab, "w1", "iptables -F INPUT")?;
+    until(30, "both tasks answer again", || answering(2))?;
+    lab.down()
+}

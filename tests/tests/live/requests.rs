@@ -119,3 +119,33 @@ fn bytes_arrive_after_the_exit_of_their_task() -> anyhow::Result<()> {
     has_task(&lab, "web", "Complete")?;
     lab.down()
 }
+
+#[test]
+fn replicas_find_each_other_before_they_are_healthy() -> anyhow::Result<()> {
+    let lab = lab("peers")?;
+    lab.ok("m1", "network create -d overlay net")?;
+    let flags = "--init --network net --replicas 2 --health-cmd=false --health-start-period 1h";
+    lab.service("m1", "search", flags, &["sleep", "1d"])?;
+    until(20, "the host name of a task leads to it", || {
+        let containers = lab.ok("m1", "ps -q")?;
+        let (first, second) = containers
+            .split_once('\n')
+            .ok_or_else(|| anyhow::anyhow!("{containers}"))?;
+        lab.ok("m1", &format!("exec {first} nslookup -type=a {second}."))
+            .map(drop)
+    })?;
+    ensure!(lab.backends("m1", "search").unwrap_or(0) == 0);
+
+    let containers = lab.ok("m1", "ps -q")?;
+    lab.own_cli("m1", "service update -d --dns-tasks all search")?
+        .ok()?;
+    until(20, "tasks.search names both tasks", || {
+        ensure!(lab.backends("m1", "search")? == 2);
+        Ok(())
+    })?;
+    ensure!(
+        lab.ok("m1", "ps -q")? == containers,
+        "the setting has replaced tasks"
+    );
+    lab.down()
+}

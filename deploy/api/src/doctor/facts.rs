@@ -163,6 +163,13 @@ impl View {
             name: network.spec.name.clone(),
             is_encrypted: encryption::is_encrypted(&self.store, network),
             nodes,
+            shortage: shoal_manager_core::Shortage::of(&self.store, network).map(|found| {
+                let detail = format!(
+                    "{} of {} are in use, and {}",
+                    found.used, found.usable, found.reason
+                );
+                (detail, found.command)
+            }),
         }
     }
 

@@ -161,6 +161,16 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     json_status(StatusCode::CREATED, &created)
 }
 
+/// Each parameter `subnet` names a further subnet for an overlay network.
+pub(super) async fn add_subnets(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let network = cluster_networks::find(&cluster, request.id())?;
+    let texts = request.query.all("subnet");
+    let is_forced = request.query.flag("force");
+    cluster_networks::add_subnets(&cluster, &request.caller, network, &texts, is_forced).await?;
+    Ok(no_content())
+}
+
 pub(super) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let text = request.id();
     let removed = if names_overlay(&context, text) {

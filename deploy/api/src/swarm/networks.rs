@@ -8,12 +8,14 @@ use shoal_engine::model::Filters;
 use shoal_engine::model::network::{
     Ipam, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
 };
+use shoal_engine::network::ignored_options;
 use shoal_manager_core::encryption::is_encrypted;
-use shoal_manager_core::hosts::overlap_warning;
+use shoal_manager_core::hosts::{hidden_network, overlap_warning};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::validate::awaits_removal;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::Network;
 use shoal_proto::spec::NetworkSpec;
@@ -288,7 +290,10 @@ pub(crate) async fn create(
     caller: &Caller,
     request: NetworkCreate,
 ) -> Result<NetworkCreateResponse, ApiError> {
+    let ignored = ignored_options(&request);
     let spec = convert::network_spec(request)?;
+    // An overlay network refuses the options that it does not know.
+    let ignored = ignored.filter(|_| spec.node_local.is_some());
     await_removal(cluster, &spec).await;
     match cluster
         .submit(caller, ControlRequest::CreateNetwork(Box::new(spec)))
@@ -307,11 +312,57 @@ pub(crate) async fn create(
             });
             Ok(NetworkCreateResponse {
                 id: network.id.to_string(),
-                warning: warning.unwrap_or_default(),
+                warning: warning.or(ignored).unwrap_or_default(),
             })
         }
         other => Err(unexpected(&other)),
     }
+}
+
+/// Gives an overlay network further subnets. That cannot be undone, so one that hides machines needs `is_forced`.
+pub(crate) async fn add_subnets(
+    cluster: &Cluster,
+    caller: &Caller,
+    network: &Network,
+    texts: &[impl AsRef<str>],
+    is_forced: bool,
+) -> Result<(), ApiError> {
+    let parse = |text: &str| {
+        text.parse().map_err(|_| {
+            ApiError::invalid(format!(
+                "invalid subnet {text:?}: expected an IPv4 subnet such as 10.20.0.0/22"
+            ))
+        })
+    };
+    let subnets: Vec<_> = texts
+        .iter()
+        .map(|text| parse(text.as_ref()))
+        .collect::<Result<_, _>>()?;
+    if subnets.is_empty() {
+        return Err(ApiError::invalid("no subnet was given"));
+    }
+
+    let own = Vec::from_iter(
+        network
+            .subnets()
+            .into_iter()
+            .flat_map(|all| all.ipv4())
+            .map(|one| one.subnet),
+    );
+    let mut new = subnets
+        .iter()
+        .filter(|subnet| !is_forced && !own.contains(subnet));
+    if let Some(hidden) = new.find_map(|subnet| hidden_network(cluster, *subnet)) {
+        return Err(
+            Failure::conflict(format!("{hidden}: choose another one, or use --force")).into(),
+        );
+    }
+
+    let id = network.id;
+    cluster
+        .submit(caller, ControlRequest::AddSubnets { id, subnets })
+        .await
+        .map(drop)
 }
 
 /// Waits while a removed network is in the way of the new one, as after `stack rm`. No list shows it
@@ -385,6 +436,7 @@ mod tests {
             ingress: false,
             attachable: true,
             node_address: None,
+            former_owners: Vec::new(),
         };
         let known = [record(1, "front", "overlay"), record(2, "host", "host")];
         let found = find_known(&known, "front").expect("by name");

@@ -101,6 +101,7 @@ pub(crate) fn store() -> Store {
         },
         allocation: Some(NetworkAllocation {
             further_subnets: Vec::new(),
+            reclaimed: Default::default(),
             ipv6_subnet: None,
             subnet: "10.0.1.0/24".parse().expect("subnet"),
             gateway: [10, 0, 1, 1].into(),

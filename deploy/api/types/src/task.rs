@@ -176,6 +176,9 @@ pub struct TaskStatus {
     pub message: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub err: String,
+    /// Whether the task waits for an address on a full network that cannot grow. Docker lacks this member.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_address: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_status: Option<ContainerStatus>,
     pub port_status: PortStatus,

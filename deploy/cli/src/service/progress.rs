@@ -79,6 +79,7 @@ async fn follow(
     let mut warnings = Vec::new();
     let watch = async {
         let mut converged_at: Option<Instant> = None;
+        let mut shortage = Shortage::default();
         loop {
             let service = context.service(id).await?;
             let verdict = judge::status(&service, rolling_back);
@@ -98,6 +99,7 @@ async fn follow(
                 return Ok(service);
             }
             let (state, tasks) = observe(context, &service).await?;
+            shortage.check(&tasks)?;
             warnings = left_behind(&service, &tasks);
             let mut lines = state.lines();
             if !state.converged() && has_volumes(&service) {
@@ -139,6 +141,31 @@ async fn follow(
     match result? {
         Some(service) => warn_of_ports(context, &service).await,
         None => Ok(()),
+    }
+}
+
+/// The time since which a task lacks an address on a full network.
+#[derive(Default)]
+struct Shortage(Option<Instant>);
+
+impl Shortage {
+    /// Fails if the shortage lasts, because only a user can end it.
+    fn check(&mut self, tasks: &[Task]) -> anyhow::Result<()> {
+        let Some(task) = tasks.iter().find(|task| task.status.lacks_address) else {
+            self.0 = None;
+            return Ok(());
+        };
+        if self.0.get_or_insert_with(Instant::now).elapsed() < shoal_proto::cause::ADDRESS_PATIENCE
+        {
+            return Ok(());
+        }
+        Err(fail(
+            1,
+            format!(
+                "{}. The waiting tasks then start by themselves",
+                task.status.err
+            ),
+        ))
     }
 }
 

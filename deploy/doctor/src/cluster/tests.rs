@@ -59,6 +59,7 @@ fn cluster_of(managers: u8, workers: u8) -> Cluster {
         root: Some(Validity::days(-1, 7000)),
         overlays: vec![Overlay {
             name: "shop".to_owned(),
+            shortage: None,
             is_encrypted: false,
             nodes: numbers.clone().map(id).collect(),
         }],
@@ -303,6 +304,16 @@ fn links_that_exceed_the_narrowest_path_are_lowered() {
 fn a_path_without_probes_is_not_taken_for_healthy() {
     let found = after(|cluster| cluster.overlays[0].nodes.remove(&id(4)));
     assert_only(&found, "path-not-checked", "--publish");
+}
+
+#[test]
+fn a_nearly_full_network_is_found() {
+    let shortage = (
+        "12 of 13 are in use".to_owned(),
+        "shoal network update --subnet-add SUBNET shop".to_owned(),
+    );
+    let found = after(|cluster| cluster.overlays[0].shortage = Some(shortage.clone()));
+    assert_only(&found, "network-full", "--subnet-add");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Watches the network of the host for the node's description: its subnets, the data path, and ports in use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::network::{NetworkController, PathProbes};
 use shoal_node::machine::AgentStart;
-use shoal_proto::assignment::PublishedRecord;
+use shoal_proto::cluster_network::Published;
 use shoal_proto::error::Failure;
 use shoal_proto::host_network::{HostNetwork, IMAGE_PORT};
-use shoal_proto::id::ServiceId;
-use shoal_proto::spec::Protocol;
+use shoal_proto::spec::{PortConfig, Protocol};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use super::contacts::{Contacts, with_bridges};
 
 /// Length of a round of probes.
 const ROUND: Duration = Duration::from_secs(2);
@@ -23,8 +24,6 @@ const ROUND: Duration = Duration::from_secs(2);
 const PORT_LIMIT: usize = 16;
 /// A reading of the routes is followed by a pause of this many times its duration. A router has a million.
 const READING_PAUSE: u32 = 200;
-
-type Published = BTreeMap<ServiceId, PublishedRecord>;
 
 #[derive(Debug)]
 pub(crate) struct HostWatch {
@@ -39,6 +38,9 @@ pub(crate) struct HostWatch {
 struct State {
     report: HostNetwork,
     next_reading: Instant,
+    contacts: Contacts,
+    /// The last published ports, with and without those of the cluster.
+    published: (Published, Published),
     /// Ports of the cluster that services publish.
     withheld: BTreeSet<(Protocol, u16)>,
     /// Generation of the key that the encrypted networks need; `None` if the daemon has had no such network.
@@ -49,6 +51,7 @@ impl HostWatch {
     pub(crate) fn new(networks: NetworkController, start: &AgentStart) -> Arc<Self> {
         let report = HostNetwork {
             cluster_port: start.cluster_port,
+            contacted: Some(Vec::new()),
             ..HostNetwork::default()
         };
         Arc::new(Self {
@@ -62,6 +65,8 @@ impl HostWatch {
             state: Mutex::new(State {
                 report,
                 next_reading: Instant::now(),
+                contacts: Contacts::default(),
+                published: Default::default(),
                 withheld: BTreeSet::new(),
                 key_generation: None,
             }),
@@ -80,18 +85,26 @@ impl HostWatch {
 
     /// Removes the ports that this node needs for the cluster. Managers refuse such ports, but a service may be
     /// older than this rule or than this node.
-    pub(crate) fn without_cluster_ports(&self, mut published: Published) -> Published {
-        let mut withheld = BTreeSet::new();
-        let lists = published
-            .values_mut()
-            .flat_map(|record| [&mut record.ports, &mut record.scoped_ports]);
-        for list in lists {
-            let ports = list.iter().map(|port| (port.protocol, port.published));
-            withheld.extend(ports.filter(|port| self.cluster_ports.contains(port)));
-            list.retain(|port| !withheld.contains(&(port.protocol, port.published)));
+    pub(crate) fn without_cluster_ports(&self, all: &Published) -> Published {
+        let mut state = self.state.lock();
+        if state.published.0 == *all {
+            return state.published.1.clone();
         }
 
-        let mut state = self.state.lock();
+        let mut published = all.clone();
+        let mut withheld = BTreeSet::new();
+        let key = |port: &PortConfig| (port.protocol, port.published);
+        for (service, record) in all {
+            let ports = record.ports.iter().chain(&record.scoped_ports).map(key);
+            for port in ports.filter(|port| self.cluster_ports.contains(port)) {
+                let record = Arc::make_mut(&mut published[service]);
+                record.ports.retain(|other| key(other) != port);
+                record.scoped_ports.retain(|other| key(other) != port);
+                withheld.insert(port);
+            }
+        }
+
+        state.published = (all.clone(), published.clone());
         for (_, port) in withheld.difference(&state.withheld) {
             tracing::warn!(
                 port,
@@ -135,10 +148,12 @@ impl HostWatch {
             .await?;
         let begun = Instant::now();
         let subnets = self.networks.host_subnets().await?;
-
+        let (contacts, bridges) = self.networks.host_contacts().await?;
         let mut state = self.state.lock();
         state.next_reading = begun + begun.elapsed() * READING_PAUSE;
         state.report.mtu = Some(mtu);
+        let contacted = state.contacts.update(contacts, &subnets, begun);
+        state.report.contacted = Some(with_bridges(contacted, &bridges));
         state.report.subnets = subnets;
         Ok(())
     }

@@ -85,6 +85,7 @@ pub(crate) fn create_request(
         networking_config: local_endpoints(&host_config.network_mode),
         host_config,
         internal,
+        id_prefix: task.id.short_container_id(),
         ..CreateRequest::default()
     };
     for port in host_ports::of(task).filter(|port| port.scopes.is_empty()) {

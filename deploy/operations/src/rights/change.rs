@@ -157,6 +157,7 @@ fn service(
         canaries: _,
         rebalances: _,
         skips_port_wait: _,
+        lists_starting_tasks: _,
         stop_delay_ms: _,
         // The command runs inside a task, which `check_task` confines. No container of the service sees the target.
         backup: _,

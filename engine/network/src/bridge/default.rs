@@ -4,11 +4,12 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::{address, link};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
 use shoal_model::options::{DefaultBridge, LocalNetworkOptions};
 use shoal_proto::error::Failure;
+use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
-use super::check_ipv6;
+use super::{check_ipv6, check_ipv6_link};
 use crate::addresses::{check_usable, is_host, overlap};
 use crate::core::Core;
 use crate::definition::{Bridge, Driver, RequestedBridge, default_bridge_options};
@@ -73,15 +74,21 @@ impl SubnetOptions {
 /// Checks the options of the default bridge as far as they do not depend on the host.
 ///
 /// # Errors
-/// A range or a gateway lies outside of the subnet that `bip` or `bip6` sets.
+/// The subnet is unusable, or a range or a gateway lies outside of it.
 pub fn check_default_bridge(
     bip: Option<Ipv4Net>,
     local: &LocalNetworkOptions,
 ) -> Result<(), Failure> {
     for options in SubnetOptions::all(bip, local) {
-        if let Some(bip) = options.bip {
-            options.check(&bip.trunc())?;
+        // An existing bridge brings its own subnet.
+        let fixed = options.fixed.filter(|_| local.bridge == DefaultBridge::Own);
+        if let Some(subnet) = options.bip.or(fixed) {
+            options.check(&subnet.trunc())?;
         }
+    }
+
+    if local.ipv6.is_some() && local.bridge != DefaultBridge::Absent {
+        check_ipv6_link(local.mtu.unwrap_or(SMALLEST_IPV6_MTU))?;
     }
     Ok(())
 }
@@ -165,7 +172,7 @@ impl Core {
         let mut layout = Layout::default();
         for mut options in SubnetOptions::all(self.options.bip, local) {
             if local.bridge != DefaultBridge::Own {
-                options.bip = self.address_of_link(&link, options)?;
+                options.bip = address_of_link(&mut self.host.route.lock(), &link, options)?;
             }
             layout.0.push(self.default_subnet(&link, options, before)?);
         }
@@ -252,30 +259,51 @@ impl Core {
 
         Ok(containers > 0)
     }
+}
 
-    /// Returns the address and subnet of an existing bridge that the user created (`--bridge`). As in dockerd, it
-    /// needs no IPv6 address.
-    fn address_of_link(&self, name: &str, options: SubnetOptions) -> Result<Option<IpNet>> {
-        let mut route = self.host.route.lock();
-        let Some(found) = link::find(&mut route, name)?.filter(|found| found.kind == "bridge")
-        else {
-            let message =
-                format!("bridge device with non default name {name} must be created manually");
-            return Err(Failure::invalid(message).into());
-        };
+/// Returns the address and subnet of an existing bridge that the user created (`--bridge`). As in dockerd, it
+/// needs no IPv6 address.
+fn address_of_link(
+    route: &mut NetlinkSocket,
+    name: &str,
+    options: SubnetOptions,
+) -> Result<Option<IpNet>> {
+    let Some(found) = link::find(route, name)?.filter(|found| found.kind == "bridge") else {
+        let message =
+            format!("bridge device with non default name {name} must be created manually");
+        return Err(Failure::invalid(message).into());
+    };
 
-        let addresses = address::list_of(&mut route, options.version, found.index)?;
-        let nets = addresses.iter().map(|own| own.net());
-        // Among several addresses, the range for containers selects one.
-        let net = nets
-            .filter(|net| check_usable(net).is_ok())
-            .min_by_key(|net| !options.fixed.is_some_and(|fixed| overlap(&fixed, net)));
-        if net.is_none() && options.version == IpVersion::V4 {
-            let message = format!("bridge device {name} has no IPv4 address: assign one to it");
-            return Err(Failure::invalid(message).into());
-        }
-        Ok(net)
+    let addresses = address::list_of(route, options.version, found.index)?;
+    let nets = addresses.iter().map(|own| own.net());
+    // Among several addresses, the range for containers selects one.
+    let net = nets
+        .filter(|net| check_usable(net).is_ok())
+        .min_by_key(|net| !options.fixed.is_some_and(|fixed| overlap(&fixed, net)));
+    if net.is_none() && options.version == IpVersion::V4 {
+        let message = format!("bridge device {name} has no IPv4 address: assign one to it");
+        return Err(Failure::invalid(message).into());
     }
+    Ok(net)
+}
+
+/// Checks the bridge that the options name, in the caller's network namespace.
+///
+/// # Errors
+/// The bridge does not exist, or its addresses do not suit the other options.
+pub fn check_existing_bridge(local: &LocalNetworkOptions) -> Result<(), Failure> {
+    let DefaultBridge::Existing(name) = &local.bridge else {
+        return Ok(());
+    };
+
+    let mut route =
+        NetlinkSocket::open(Family::Route).map_err(|error| Failure::internal(&error))?;
+    for options in SubnetOptions::all(None, local) {
+        if let Some(own) = address_of_link(&mut route, name, options)? {
+            options.check(&own.trunc())?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a new subnet of the default bridge overlaps that of another network.
@@ -293,5 +321,36 @@ fn check_room(state: &State, subnet: &IpNet) -> Result<()> {
         ))
         .into()),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_would_stop_the_daemon_are_refused_beforehand() {
+        let check = |fixed: &str, mtu| {
+            let mut local = LocalNetworkOptions {
+                mtu,
+                ..LocalNetworkOptions::default()
+            };
+            local.ipv6.get_or_insert_default().fixed_cidr = fixed.parse().ok();
+            check_default_bridge(None, &local).map_err(|failure| failure.message)
+        };
+        assert_eq!(check("fd00::/64", None), Ok(()));
+        assert!(check("fe80::/64", None).unwrap_err().contains("link-local"));
+        assert!(check("fd00::/64", Some(1200)).unwrap_err().contains("1280"));
+
+        let local = LocalNetworkOptions {
+            bridge: DefaultBridge::Existing("nosuch0".into()),
+            ..LocalNetworkOptions::default()
+        };
+        assert!(
+            check_existing_bridge(&local)
+                .unwrap_err()
+                .message
+                .contains("nosuch0")
+        );
     }
 }

@@ -75,6 +75,8 @@ pub(super) struct Known {
     /// The zones as last sent, to notice at once that nothing has changed.
     pub(super) sent_zones: Option<Zones>,
     pub(super) containers: BTreeMap<String, KnownContainer>,
+    /// The ports of the routing mesh from which its table was computed.
+    pub(super) mesh: crate::rules::mesh::MeshTable,
     pub(super) has_tunnel: bool,
 }
 
@@ -320,6 +322,7 @@ impl Known {
             sent_zones: None,
             zones: hello.zones.into_iter().map(|id| (id, None)).collect(),
             containers: hello.containers.into_iter().map(container).collect(),
+            mesh: Default::default(),
             has_tunnel: hello.has_tunnel,
         }
     }

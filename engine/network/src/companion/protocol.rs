@@ -16,7 +16,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -27,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::codec;
 use shoal_wireguard::plan::{Change, Settings};
 
-use crate::dns::zone::{Resolver, Zone};
+use crate::dns::zone::{Resolver, ZoneChange};
 use crate::ports::PortKey;
 
 /// Name of the companion's socket in its directory.
@@ -111,8 +110,10 @@ pub(super) struct Update {
     /// Index of the link of each of these servers, or 0. The encoding of an address leaves it out.
     #[serde(default)]
     pub(super) server_links: Vec<u32>,
-    /// DNS names of the networks, by the id of the zone.
-    pub(super) zones: BTreeMap<String, Option<Arc<Zone>>>,
+    /// Changed DNS names of the networks, by the id of the zone.
+    pub(super) zones: BTreeMap<String, Option<ZoneChange>>,
+    /// New targets for ports that a table has already, by the id of the table.
+    pub(super) targets: BTreeMap<String, BTreeMap<PortKey, Vec<SocketAddr>>>,
     pub(super) containers: BTreeMap<String, Option<ContainerTable>>,
     /// The sockets that come with this message, in the order of the descriptors.
     pub(super) sockets: Vec<SocketName>,
@@ -300,7 +301,7 @@ mod tests {
             host_ip: [0; 4].into(),
         };
         let target = SocketAddr::new([172, 17, 0, 2].into(), 8080);
-        let mut zone = Zone::new("lan");
+        let mut zone = crate::dns::zone::Zone::new("lan");
         zone.add("web", [10, 0, 0, 1]);
         let table = ContainerTable {
             namespace: "/run/netns/1".into(),
@@ -308,12 +309,13 @@ mod tests {
             ports: BTreeMap::from([(key, vec![target])]),
         };
         let update = Update {
-            zones: BTreeMap::from([("1".to_owned(), Some(Arc::new(zone.clone())))]),
+            zones: BTreeMap::from([("1".to_owned(), zone.change_from(None))]),
             containers: BTreeMap::from([("a".to_owned(), Some(table.clone()))]),
             ..Update::default()
         };
-        let read: Update = codec::decode(&codec::encode(&update)).unwrap();
+        let mut read: Update = codec::decode(&codec::encode(&update)).unwrap();
         assert_eq!(read.containers["a"], Some(table));
-        assert_eq!(read.zones["1"].as_deref(), Some(&zone));
+        let change = read.zones.remove("1").flatten().unwrap();
+        assert_eq!(zone.changed(change), zone);
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::nft::Table;
+use shoal_proto::cluster_network::changes;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::Protocol;
 
@@ -18,9 +19,9 @@ use super::client::{Companion, KnownContainer};
 use super::protocol::{ContainerTable, Served, SocketName, Update};
 use crate::core::{Core, SANDBOX_TABLE};
 use crate::dns::server::Sockets;
-use crate::dns::zone::Zone;
 use crate::error::{NetworkError, Result};
 use crate::ports::{PortKey, open_port};
+use crate::rules::mesh::MeshTable;
 use crate::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Zones};
 
 /// Minimum time between two starts of a companion that ends again and again.
@@ -82,22 +83,13 @@ impl Core {
     /// to the containers of the service in turn. Returns whether a reserved port was lost to another program.
     pub(crate) fn sync_mesh(&self) -> Result<bool> {
         let mut companion = self.companion.lock();
-        let (ports, zones) = {
-            let state = self.state.lock();
-            let mesh = self.mesh.ports(&self.host, &state, IpVersion::V4);
-            let by_number = mesh
-                .iter()
-                .map(|port| ((port.protocol, port.published), port));
-            let by_number: BTreeMap<_, _> = by_number.collect();
-            let mut ports = BTreeMap::new();
-            for key in state.mesh.keys(&state.ports) {
-                let relayed = by_number
-                    .get(&(key.protocol, key.port))
-                    .filter(|_| self.listens(key));
-                let backends = relayed.into_iter().flat_map(|port| &port.backends);
-                ports.insert(key, backends.copied().collect());
-            }
-            (ports, state.zones.clone())
+        let (mesh, ports, zones) = {
+            let mut state = self.state.lock();
+            self.mesh.update_table(&self.host, &mut state);
+            let mesh = state.mesh.table.of(IpVersion::V4).clone();
+            let keys = state.mesh.keys(&state.ports).into_iter();
+            let ports = BTreeMap::from_iter(keys.map(|key| (key, self.mesh_targets(&mesh, key))));
+            (mesh, ports, state.zones.clone())
         };
 
         if ports.is_empty() {
@@ -110,9 +102,68 @@ impl Core {
             ..ContainerTable::default()
         };
         self.serve_table(&mut companion, MESH, &table, &zones, |_, _| Ok(()))?;
+        companion.known.mesh = mesh;
 
         let State { mesh, ports, .. } = &mut *self.state.lock();
         Ok(mesh.confirm(ports, &companion.refused))
+    }
+
+    fn mesh_targets(&self, mesh: &MeshTable, key: PortKey) -> Vec<SocketAddr> {
+        let relayed = mesh
+            .get(&(key.protocol, key.port))
+            .filter(|_| self.listens(key));
+        relayed
+            .map(|port| port.backends.clone())
+            .unwrap_or_default()
+    }
+
+    /// Sends the companion only the changed backends of the routing mesh, if it has the ports.
+    pub(crate) fn sync_mesh_targets(&self) -> Result<()> {
+        let mut companion = self.companion.lock();
+        let mesh = {
+            let mut state = self.state.lock();
+            self.mesh.update_table(&self.host, &mut state);
+            state.mesh.table.of(IpVersion::V4).clone()
+        };
+
+        if self.send_targets(&mut companion, mesh).is_some() {
+            return Ok(());
+        }
+        drop(companion);
+        self.sync_mesh().map(drop)
+    }
+
+    /// Returns `None` if the companion needs the whole table.
+    fn send_targets(&self, companion: &mut Companion, mesh: MeshTable) -> Option<()> {
+        let mut table = companion.known.containers.get_mut(MESH)?.table.take()?;
+        let mut changed = BTreeMap::new();
+        for (&(protocol, port), ..) in changes(&companion.known.mesh, &mesh) {
+            let key = |host_ip| PortKey {
+                protocol,
+                port,
+                host_ip,
+            };
+            let all = key(IpVersion::V4.unspecified())..=key(IpVersion::V6.address(u128::MAX));
+            for (key, targets) in table.ports.range_mut(all) {
+                *targets = self.mesh_targets(&mesh, *key);
+                changed.insert(*key, targets.clone());
+            }
+        }
+
+        if !changed.is_empty() {
+            let update = Update {
+                targets: [(MESH.to_owned(), changed)].into(),
+                ..Update::default()
+            };
+            companion
+                .update(update, &[])
+                .inspect_err(|_| companion.replace())
+                .ok()?
+                .ok()?;
+        }
+        companion.known.mesh = mesh;
+        companion.known.containers.get_mut(MESH)?.table = Some(table);
+        Some(())
     }
 
     /// Sends a table with the sockets that it needs. `open_names` adds those of a DNS server.
@@ -312,6 +363,12 @@ impl Core {
         update.sockets = sockets.keys().cloned().collect();
         let descriptors: Vec<_> = sockets.values().map(AsFd::as_fd).collect();
         if let Err(why) = companion.update(update, &descriptors)? {
+            // The companion may have changed its zones before it failed, so it gets them whole next time.
+            companion.known.sent_zones = None;
+            companion
+                .known
+                .zones
+                .extend(zones.keys().map(|id| (id.clone(), None)));
             return Ok(Err(why));
         }
 
@@ -337,14 +394,11 @@ impl Core {
             };
         }
 
-        let is_new = |id: &String, zone: &Arc<Zone>| match known.zones.get(id) {
-            Some(Some(known)) => !Arc::ptr_eq(known, zone) && known != zone,
-            _ => true,
-        };
-        let new = zones.iter().filter(|(id, zone)| is_new(id, zone));
+        let new = zones.iter().filter_map(|(id, zone)| {
+            let change = zone.change_from(known.zones.get(id).and_then(Option::as_deref))?;
+            Some((id.clone(), Some(change)))
+        });
         let gone = known.zones.keys().filter(|id| !zones.contains_key(*id));
-        let new = new.map(|(id, zone)| (id.clone(), Some(Arc::clone(zone))));
-
         Update {
             host_servers,
             zones: new.chain(gone.map(|id| (id.clone(), None))).collect(),

@@ -202,6 +202,7 @@ mod tests {
     use arc_swap::ArcSwap;
 
     use super::*;
+    use crate::dns::zone::{Fact, Meaning};
     use crate::dns::zone::{Resolver, Zone};
 
     fn ip(last: u8) -> Ipv4Addr {
@@ -213,7 +214,8 @@ mod tests {
         zone.add("web", ip(2));
         zone.own(ip(2), "web");
         (1..=100).for_each(|last| zone.add("tasks.web", ip(last)));
-        zone.announce("lonely");
+        zone.facts
+            .insert(Fact::name("lonely", Meaning::Service(Default::default())));
         zone.add("both", ip(3));
         (1..=100).for_each(|last| zone.add("both", [0xfd00, 0, 0, 0, 0, 0, 0, last]));
         zone.own([0xfd00, 0, 0, 0, 0, 0, 0, 1], "both");

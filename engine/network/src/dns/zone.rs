@@ -1,32 +1,71 @@
 //! DNS names of networks.
+//!
+//! A zone is a persistent set of facts. A changed copy shares the other facts with its original, so the daemon finds
+//! and sends only the differences.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use imbl::OrdSet;
+use imbl::ordset::DiffItem;
 use serde::{Deserialize, Serialize};
-use shoal_engine_sys::ip;
-use shoal_proto::assignment::{EndpointOwner, NetworkRecord};
-use shoal_proto::spec::EndpointMode;
+use shoal_proto::id::ServiceId;
 
-use crate::types::ClusterNetwork;
-
-/// DNS names of one network, in lower case.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// DNS names of one network.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Zone {
     /// Name of the network. Queries may append this name as a suffix, as in `web.mynet`.
     pub network: String,
-    names: BTreeMap<String, BTreeSet<IpAddr>>,
-    owners: BTreeMap<IpAddr, String>,
-    /// Virtual addresses of services that have no running task on this network.
-    #[serde(default)]
-    idle: BTreeSet<IpAddr>,
+    pub(crate) facts: OrdSet<Fact>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Fact {
+    /// A name in lower case, with one of its meanings.
+    Name(String, Meaning),
+    /// The result of a reverse lookup.
+    Owner(IpAddr, String),
+    /// The virtual address of a service that has no running task on this network.
+    Idle(IpAddr),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Meaning {
+    /// A service has the name, so queries are not forwarded even if the name has no address.
+    Service(ServiceId),
+    Address(IpAddr),
+    /// The address of a task with this host name. It counts only while no service of that name has a healthy task.
+    HostName(IpAddr),
+}
+
+impl Fact {
+    pub(crate) fn name(name: &str, meaning: Meaning) -> Self {
+        Self::Name(name.to_ascii_lowercase(), meaning)
+    }
+}
+
+/// Turns one version of a zone into another.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ZoneChange {
+    network: String,
+    /// Whether the former facts are dropped.
+    is_whole: bool,
+    added: Vec<Fact>,
+    removed: Vec<Fact>,
 }
 
 /// A zone that can be replaced while DNS servers use it.
 pub type SharedZone = Arc<ArcSwap<Zone>>;
+
+/// The addresses of a name.
+#[derive(Debug, Default)]
+struct Addresses {
+    working: Vec<IpAddr>,
+    idle: Vec<IpAddr>,
+}
 
 impl Zone {
     pub fn new(network: impl Into<String>) -> Self {
@@ -39,126 +78,103 @@ impl Zone {
     /// Adds an address to a name. A name can have several addresses.
     pub fn add(&mut self, name: &str, addr: impl Into<IpAddr>) {
         if !name.is_empty() {
-            self.names
-                .entry(name.to_ascii_lowercase())
-                .or_default()
-                .insert(addr.into());
+            self.facts
+                .insert(Fact::name(name, Meaning::Address(addr.into())));
         }
     }
 
-    /// Adds a name without an address. Queries for the name then get an empty answer and are not
-    /// forwarded to other name servers.
-    pub fn announce(&mut self, name: &str) {
-        if !name.is_empty() {
-            self.names.entry(name.to_ascii_lowercase()).or_default();
-        }
-    }
-
-    /// Sets the name that a reverse lookup of the address returns. If the address already has a
-    /// name, that name is kept.
+    /// Sets the name that a reverse lookup of the address returns.
     pub fn own(&mut self, addr: impl Into<IpAddr>, name: &str) {
         if !name.is_empty() {
-            self.owners
-                .entry(addr.into())
-                .or_insert_with(|| name.to_owned());
+            self.facts.insert(Fact::Owner(addr.into(), name.to_owned()));
         }
     }
 
     /// Returns the addresses of a name, which may end with the name of the network. Returns `None`
     /// if the zone does not contain the name.
-    pub fn resolve(&self, name: &str) -> Option<&BTreeSet<IpAddr>> {
-        self.names.get(name).or_else(|| {
+    fn resolve(&self, name: &str) -> Option<Addresses> {
+        self.addresses(name).or_else(|| {
             let suffix = self.network.to_ascii_lowercase();
-            self.names
-                .get(name.strip_suffix(&suffix)?.strip_suffix('.')?)
+            self.addresses(name.strip_suffix(&suffix)?.strip_suffix('.')?)
         })
+    }
+
+    fn addresses(&self, name: &str) -> Option<Addresses> {
+        let first = Fact::Name(name.to_owned(), Meaning::Service(ServiceId::default()));
+        let meanings = self.facts.range(first..).map_while(|fact| match fact {
+            Fact::Name(found, meaning) if found == name => Some(*meaning),
+            _ => None,
+        });
+
+        let mut found = Addresses::default();
+        let mut hosts = Vec::new();
+        let mut is_service = false;
+        for meaning in meanings {
+            match meaning {
+                Meaning::Service(_) => is_service = true,
+                Meaning::Address(addr) if self.facts.contains(&Fact::Idle(addr)) => {
+                    found.idle.push(addr)
+                }
+                Meaning::Address(addr) => found.working.push(addr),
+                Meaning::HostName(addr) => hosts.push(addr),
+            }
+        }
+
+        if !is_service || found.working.is_empty() {
+            found.working.append(&mut hosts);
+            found.working.sort_unstable();
+            found.working.dedup();
+        }
+        (is_service || !found.working.is_empty()).then_some(found)
     }
 
     /// Returns the name for the reverse lookup of an address, with the name of the network as
     /// suffix.
     pub fn owner(&self, addr: IpAddr) -> Option<String> {
-        self.owners
-            .get(&addr)
-            .map(|name| format!("{name}.{}", self.network))
+        match self
+            .facts
+            .range(Fact::Owner(addr, String::new())..)
+            .next()?
+        {
+            Fact::Owner(found, name) if *found == addr => Some(format!("{name}.{}", self.network)),
+            _ => None,
+        }
     }
 
-    /// Builds the zone of an overlay network. It contains:
-    /// - each service, with its virtual IP address or with the addresses of its tasks;
-    /// - `tasks.<service>`, with the addresses of the service's tasks;
-    /// - each task, with its aliases;
-    /// - each container that was started by hand, with its aliases.
-    pub fn of_cluster(network: &ClusterNetwork) -> Self {
-        let mut zone = Self::new(network.record.name.clone());
-        let serving = network
-            .endpoints
-            .values()
-            .filter(|endpoint| endpoint.serving);
-
-        let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-        for endpoint in serving {
-            if let Some(service) = endpoint.service {
-                backends
-                    .entry(service)
-                    .or_default()
-                    .push(endpoint.addr.into());
+    /// Returns the change that leads from a `known` zone, or from any zone, to this one; `None` if they are equal.
+    pub(crate) fn change_from(&self, known: Option<&Self>) -> Option<ZoneChange> {
+        let mut change = ZoneChange {
+            network: self.network.clone(),
+            is_whole: known.is_none(),
+            ..ZoneChange::default()
+        };
+        for difference in known.unwrap_or(&Self::default()).facts.diff(&self.facts) {
+            match difference {
+                DiffItem::Add(fact) => change.added.push(fact.clone()),
+                DiffItem::Remove(fact) => change.removed.push(fact.clone()),
             }
         }
 
-        for (id, service) in &network.services {
-            let tasks = backends.get(id).map(Vec::as_slice).unwrap_or_default();
-            let names = std::iter::once(&service.name).chain(&service.aliases);
-            for name in names {
-                let own = format!("tasks.{name}");
-                zone.announce(name);
-                zone.announce(&own);
-                match (service.mode, service.virtual_ip) {
-                    (EndpointMode::Vip, Some(addr)) => zone.add(name, addr),
-                    _ => tasks.iter().for_each(|addr| zone.add(name, *addr)),
-                }
-
-                tasks.iter().for_each(|addr| zone.add(&own, *addr));
-            }
-
-            if let Some(addr) = service.virtual_ip {
-                zone.own(addr, &service.name);
-                zone.idle
-                    .extend(tasks.is_empty().then_some(IpAddr::from(addr)));
-            }
-        }
-
-        let of_services: BTreeSet<String> = zone.names.keys().cloned().collect();
-        for (owner, endpoint) in network.endpoints.iter() {
-            if matches!(owner, EndpointOwner::Task(_) | EndpointOwner::Attachment(_)) {
-                zone.add(&endpoint.name, endpoint.addr);
-                // The host name of a task does not change the name of a service.
-                let is_free = |alias: &&String| {
-                    endpoint.service.is_none() || !of_services.contains(&alias.to_ascii_lowercase())
-                };
-                for alias in endpoint.aliases.iter().filter(is_free) {
-                    zone.add(alias, endpoint.addr);
-                }
-
-                zone.own(endpoint.addr, &endpoint.name);
-            }
-        }
-
-        zone.add_ipv6(&network.record);
-        zone
+        let is_same = change.added.is_empty()
+            && change.removed.is_empty()
+            && known.is_some_and(|known| known.network == self.network);
+        (!is_same).then_some(change)
     }
 
-    /// Puts beside each IPv4 address of an overlay network the IPv6 address that belongs to it.
-    fn add_ipv6(&mut self, record: &NetworkRecord) {
-        if record.ipv6_subnet.is_none() {
-            return;
+    pub(crate) fn changed(&self, change: ZoneChange) -> Self {
+        let mut facts = if change.is_whole {
+            OrdSet::new()
+        } else {
+            self.facts.clone()
+        };
+        for fact in &change.removed {
+            facts.remove(fact);
         }
-
-        let ipv6_of = |addr: &IpAddr| record.ipv6_of(ip::v4(*addr)?).map(IpAddr::V6);
-        for addrs in self.names.values_mut().chain([&mut self.idle]) {
-            addrs.extend(Vec::from_iter(addrs.iter().filter_map(ipv6_of)));
+        facts.extend(change.added);
+        Self {
+            network: change.network,
+            facts,
         }
-        let owners = self.owners.iter();
-        let owners = owners.filter_map(|(addr, name)| Some((ipv6_of(addr)?, name.clone())));
-        self.owners.extend(Vec::from_iter(owners));
     }
 }
 
@@ -200,16 +216,14 @@ impl View {
     fn resolve_in_zones(&self, name: &str) -> Option<Vec<IpAddr>> {
         let mut fallback: Option<Vec<IpAddr>> = None;
         for zone in &self.zones {
-            let zone = zone.load();
-            let Some(addrs) = zone.resolve(name) else {
+            let Some(Addresses { working, idle }) = zone.load().resolve(name) else {
                 continue;
             };
-            let working: Vec<_> = addrs.difference(&zone.idle).copied().collect();
             if !working.is_empty() {
                 return Some(working);
             }
             if fallback.as_ref().is_none_or(Vec::is_empty) {
-                fallback = Some(addrs.iter().copied().collect());
+                fallback = Some(idle);
             }
         }
 
@@ -219,109 +233,5 @@ impl View {
     /// Returns the name for the reverse lookup of an address.
     pub fn owner(&self, addr: IpAddr) -> Option<String> {
         self.zones.iter().find_map(|zone| zone.load().owner(addr))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::Ipv4Addr;
-
-    use shoal_proto::assignment::{EndpointRecord, ServiceRecord};
-    use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
-
-    use super::*;
-
-    /// Returns the zone of a network whose services all have the alias `app`. Each is given by the last byte of its
-    /// virtual address, and by whether it has a running task there.
-    fn zone(services: &[(u8, bool)]) -> SharedZone {
-        let network = NetworkId::from_bits(1);
-        let service = |number: u8| ServiceRecord {
-            network,
-            service: ServiceId::from_bits(number.into()),
-            name: format!("s{number}"),
-            aliases: vec!["app".to_owned()],
-            mode: EndpointMode::Vip,
-            virtual_ip: Some(Ipv4Addr::new(10, 0, 0, number)),
-        };
-        let task = |&(number, serving): &(u8, bool)| EndpointRecord {
-            network,
-            owner: EndpointOwner::Task(TaskId::from_bits(number.into())),
-            addr: Ipv4Addr::new(10, 0, 1, number),
-            node: NodeId::default(),
-            node_addr: None,
-            service: Some(service(number).service),
-            name: String::new(),
-            aliases: Vec::new(),
-            serving,
-            lost: false,
-            answers_probes: false,
-            former_ports: Vec::new(),
-        };
-        let record = NetworkRecord {
-            id: network,
-            name: "net".to_owned(),
-            driver: "overlay".to_owned(),
-            node_local: None,
-            subnet: None,
-            gateway: None,
-            further_subnets: Vec::new(),
-            ipv6_subnet: None,
-            vni: 1,
-            mtu: 0,
-            path_mtu: None,
-            tunnel: None,
-            internal: false,
-            ingress: false,
-            attachable: false,
-            node_address: None,
-        };
-        let endpoints = services.iter().map(task).map(|one| (one.owner, one));
-        let services = services.iter().map(|(number, _)| service(*number));
-        let zone = Zone::of_cluster(&ClusterNetwork {
-            record,
-            endpoints: Arc::new(endpoints.collect()),
-            services: services.map(|one| (one.service, one)).collect(),
-            peers: Default::default(),
-        });
-        Arc::new(ArcSwap::from_pointee(zone))
-    }
-
-    #[test]
-    fn names_owners_and_idle_addresses_get_their_ipv6_addresses() {
-        let mut zone = Zone::clone(&zone(&[(1, false), (2, true)]).load());
-        zone.add_ipv6(&NetworkRecord {
-            subnet: "10.0.0.0/23".parse().ok(),
-            ipv6_subnet: "fd00::/64".parse().ok(),
-            ..NetworkRecord::default()
-        });
-        let view = View {
-            zones: vec![Arc::new(ArcSwap::from_pointee(zone))],
-            ..View::default()
-        };
-
-        let found = |name| format!("{:?}", view.resolve(name).unwrap());
-        assert_eq!(found("app"), "[10.0.0.2, fd00::2]");
-        assert_eq!(found("tasks.s2"), "[10.0.1.2, fd00::102]");
-        assert_eq!(view.owner("fd00::2".parse().unwrap()).unwrap(), "s2.net");
-    }
-
-    #[test]
-    fn a_virtual_address_without_tasks_is_the_last_resort() {
-        let app = |networks: &[&[(u8, bool)]]| {
-            let view = View {
-                zones: networks.iter().map(|services| zone(services)).collect(),
-                ..View::default()
-            };
-            let addrs = view.resolve("app").expect("a known name");
-            Vec::from_iter(
-                addrs
-                    .iter()
-                    .map(|addr| crate::addresses::last_bytes(*addr).octets()[3]),
-            )
-        };
-        assert_eq!(app(&[&[(1, false), (2, true), (3, true)]]), [2, 3]);
-        assert_eq!(app(&[&[(1, false)], &[(2, true)]]), [2]);
-        assert_eq!(app(&[&[(1, true)], &[(2, true)]]), [1]);
-        assert_eq!(app(&[&[], &[(1, false)], &[(2, false)]]), [1]);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn passing_links(host: &Host, state: &State) -> Links {
     let mesh = has_mesh(state).then(|| {
         (
             mesh::ingress_link(host),
-            mesh::subnet(host, state, IpVersion::V6).is_some(),
+            !mesh::subnets(host, state, IpVersion::V6).is_empty(),
         )
     });
 

@@ -59,6 +59,8 @@ pub(crate) struct MeshPorts {
     /// Ports that are reserved on single addresses.
     scoped: BTreeSet<PortKey>,
     refused_scoped: BTreeSet<PortKey>,
+    /// Depends on the reservations, so each of their changes clears its basis.
+    pub(crate) table: super::backends::PortTables,
 }
 
 impl WantedPorts {
@@ -98,6 +100,7 @@ impl MeshPorts {
         wanted: &WantedPorts,
         taken: BTreeSet<Port>,
     ) {
+        self.table.basis = None;
         let free = wanted.everywhere.difference(&taken);
         self.everywhere
             .extend(free.filter(|(protocol, port)| ports.record_mesh(*protocol, *port)));
@@ -123,6 +126,7 @@ impl MeshPorts {
         wanted: &WantedPorts,
         addresses: &[Ipv4Addr],
     ) {
+        self.table.basis = None;
         for port in &wanted.everywhere - &self.everywhere {
             self.reserve(ports, port, addresses);
         }
@@ -190,6 +194,7 @@ impl MeshPorts {
     /// Notes which sockets could not be opened for the companion. After a restart of the daemon or the companion, a
     /// recorded port may belong to another program. Returns whether a reservation was lost.
     pub(crate) fn confirm(&mut self, ports: &mut PortTable, refused: &BTreeSet<PortKey>) -> bool {
+        self.table.basis = None;
         let mut has_lost = false;
         self.with_ipv6.clear();
         for key in self.keys(ports) {
@@ -213,6 +218,7 @@ impl MeshPorts {
 
     /// Returns whether a reservation was released.
     pub(crate) fn release_unwanted(&mut self, ports: &mut PortTable, wanted: &WantedPorts) -> bool {
+        self.table.basis = None;
         self.refused
             .retain(|port, _| wanted.everywhere.contains(port));
         self.refused_scoped

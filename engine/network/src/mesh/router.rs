@@ -95,11 +95,21 @@ impl Router {
         Ok(())
     }
 
-    /// Writes the rules, and the routes by which answers reach the host and the clients behind it. Open connections
-    /// stay. Returns whether another program had changed the rules.
-    pub(super) fn update(&mut self, addresses: &[IpNet]) -> Result<bool> {
+    /// Writes the rules, and the routes to the mesh's other subnets, to the host and to the clients behind it. Open
+    /// connections stay. Returns whether another program had changed the rules.
+    pub(super) fn update(
+        &mut self,
+        addresses: &[IpNet],
+        other_subnets: &[ipnet::Ipv4Net],
+    ) -> Result<bool> {
         let verified = self.table.verify()?;
         self.apply_rules(addresses)?;
+
+        let index = self.index_of(MESH_LINK)?;
+        for subnet in other_subnets {
+            self.route
+                .request(address::put_route(Route::direct(index, *subnet)))?;
+        }
 
         let index = self.index_of(HOST_LINK)?;
         for own in addresses {
@@ -108,6 +118,10 @@ impl Router {
                 .request(address::put_route(Route::direct(index, everything)))?;
         }
         Ok(verified == Verified::Repaired)
+    }
+
+    pub(super) const fn namespace(&self) -> &Namespace {
+        &self.namespace
     }
 
     pub(super) fn has_ipv6(&mut self) -> Result<bool> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::policy::{self, Entry};
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
@@ -57,20 +57,18 @@ impl State {
         let mut routers = Vec::from_iter(mesh.endpoints.range(nodes).map(|(_, node)| node.addr));
         routers.sort_by_key(|router| Some(*router) != mesh.record.node_address);
 
-        let ipv4 = |addr| {
-            Some(
-                Ipv4Net::new(addr, subnets.first.subnet.prefix_len())
-                    .ok()?
-                    .into(),
-            )
-        };
+        let ipv4 = |addr| Some(subnets.with_prefix(addr)?.into());
         let ipv6 = |addr| Some(subnets.ipv6_of(addr)?.into());
         let way = |in_version: &dyn Fn(Ipv4Addr) -> Option<IpNet>| {
             let own = in_version(addr)?;
             let router = |router: &Ipv4Addr| Some((*router, in_version(*router)?.addr()));
+            let all = crate::addresses::overlay_subnets(&mesh.record);
             Some(WayBack {
                 link: endpoint.info.interface.clone(),
                 addr: own,
+                other_subnets: Vec::from_iter(all.filter(|one| {
+                    one.addr().is_ipv4() && own.addr().is_ipv4() && !one.contains(&own)
+                })),
                 default_source: self.default_source(record, own.addr()),
                 routers: routers.iter().filter_map(router).collect(),
             })

@@ -1,11 +1,12 @@
 //! Reads and changes an overlay network in the kernel: its namespace, its bridge and its VXLAN
 //! device.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use imbl::{OrdMap, OrdSet};
 use shoal_engine_sys::netlink::link::{self, Link, Mac, Vxlan};
 use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, Request, neighbour};
 use shoal_engine_sys::netns::{self, Namespace};
@@ -126,12 +127,13 @@ impl Overlay {
         self.may_have_other_mtus = ports.any(|port| port.mtu != device.mtu);
         Ok(Observed {
             device: Some(self.describe(device)),
-            forwarding: neighbour::list_forwarding(&mut self.route, device.index)?
-                .into_iter()
-                .collect::<BTreeSet<_>>(),
-            neighbours: neighbour::list(&mut self.route, device.index)?
-                .into_iter()
-                .collect::<BTreeMap<_, _>>(),
+            tables: super::plan::Tables {
+                forwarding: OrdSet::from_iter(neighbour::list_forwarding(
+                    &mut self.route,
+                    device.index,
+                )?),
+                neighbours: OrdMap::from_iter(neighbour::list(&mut self.route, device.index)?),
+            },
         })
     }
 

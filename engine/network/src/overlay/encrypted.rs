@@ -71,14 +71,14 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
-    use std::sync::Arc;
 
     use shoal_proto::assignment::{EndpointOwner, EndpointRecord, NetworkRecord};
     use shoal_proto::encryption::{PeerRecord, TunnelEnd, TunnelSpec};
     use shoal_proto::id::{NetworkId, NodeId};
 
-    use super::super::plan::desired;
+    use super::super::plan::desired_device;
     use super::*;
+    use crate::derived::{Derived, Viewpoint};
     use crate::types::ClusterNetwork;
 
     const NETWORK: NetworkId = NetworkId::from_bits(9);
@@ -98,6 +98,7 @@ mod tests {
             aliases: Vec::new(),
             serving: false,
             lost: false,
+            listed_early: false,
             former_ports: Vec::new(),
         };
         let peer = |number: &u8| PeerRecord {
@@ -126,27 +127,34 @@ mod tests {
             ingress: false,
             attachable: false,
             node_address: None,
+            former_owners: Vec::new(),
         };
         let network = ClusterNetwork {
-            record,
-            endpoints: Arc::new((1..=3).map(endpoint).map(|one| (one.owner, one)).collect()),
-            services: BTreeMap::new(),
             peers: keyed.iter().map(peer).map(|one| (one.node, one)).collect(),
+            ..ClusterNetwork::new(record, (1..=3).map(endpoint))
         };
         ClusterNetworkState {
             node_id: node(1),
             data_path_addr: underlay.parse().unwrap(),
             data_path_port: 4789,
             networks: [(NETWORK, network)].into(),
-            published: BTreeMap::new(),
+            published: Default::default(),
         }
     }
 
     fn forwarding(state: &ClusterNetworkState) -> Vec<IpAddr> {
-        let wanted = desired(state, &state.networks[&NETWORK], 1500);
-        assert!(wanted.device.is_encrypted);
-        wanted
-            .as_observed()
+        let network = &state.networks[&NETWORK];
+        assert!(desired_device(state, &network.record, 1500).is_encrypted);
+        let mut derived = Derived::default();
+        derived.follow(
+            network,
+            Viewpoint {
+                node: state.node_id,
+                ..Viewpoint::default()
+            },
+        );
+        derived
+            .tables
             .forwarding
             .into_iter()
             .map(|(_, node)| node)
@@ -184,7 +192,7 @@ mod tests {
             let tunnel = desired_tunnel(&state, 1500).unwrap();
             assert_eq!((tunnel.mtu, tunnel.keepalive), (outer, keepalive));
             assert_eq!(
-                desired(&state, &state.networks[&NETWORK], 1500).device.mtu,
+                desired_device(&state, &state.networks[&NETWORK].record, 1500).mtu,
                 inner
             );
         }

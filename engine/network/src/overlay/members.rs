@@ -3,19 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use imbl::OrdSet;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::Ruleset;
 use shoal_proto::id::NetworkId;
 
 use super::plan::{Desired, Device, Observed};
 use crate::core::Core;
+use crate::error::Result;
 use crate::rules::members::{Members, Senders};
+use crate::tunnel::Tunnel;
 
 /// The senders, with the rules that were built from them. Each start of a container asks for the rules.
 #[derive(Debug, Default)]
 pub(crate) struct MemberRules {
     members: Members,
     ruleset: Ruleset,
+    /// The rules for the namespace of the tunnel.
+    in_tunnel: Ruleset,
 }
 
 impl MemberRules {
@@ -32,10 +37,25 @@ impl MemberRules {
     }
 }
 
-fn senders(device: Device, nodes: impl Iterator<Item = IpAddr>) -> Senders {
+impl super::Overlays {
+    /// Applies the rules for the senders on encrypted networks.
+    pub(crate) fn sync_tunnel_rules(&self, tunnel: &Tunnel) -> Result<()> {
+        let ruleset = self.member_rules.lock().in_tunnel.clone();
+        let applied = tunnel.with_transit(|transit| transit.rules.apply(&ruleset));
+        Ok(applied.transpose().map(drop)?)
+    }
+}
+
+fn senders(device: Device, nodes: OrdSet<IpAddr>) -> Senders {
     Senders {
         vni: device.vni,
-        nodes: nodes.filter(|_| !device.is_encrypted).collect(),
+        is_encrypted: device.is_encrypted,
+        nodes: if device.is_encrypted {
+            OrdSet::new()
+        } else {
+            nodes
+        },
+        former_owners: BTreeSet::new(),
     }
 }
 
@@ -50,14 +70,28 @@ impl Core {
         // A container may still hold a network that the cluster has taken from this node.
         let held = observed.iter().filter(|(id, _)| !desired.contains_key(id));
         let held = held.filter_map(|(id, found)| {
-            let nodes = found.forwarding.iter().map(|(_, node)| *node);
+            let nodes = found
+                .tables
+                .forwarding
+                .iter()
+                .map(|(_, node)| *node)
+                .collect();
             Some((*id, senders(found.device?, nodes)))
         });
-        let wanted = desired.iter().map(|(id, wanted)| {
-            let nodes = wanted.endpoints.values().copied();
-            (*id, senders(wanted.device, nodes))
-        });
-        let cluster = self.state.lock().cluster.clone();
+        let state = self.state.lock();
+        let wanted = Vec::from_iter(desired.iter().filter_map(|(id, wanted)| {
+            let derived = state.derived.get(id)?;
+            let former_owners = derived.former_owners();
+            Some((
+                *id,
+                Senders {
+                    former_owners,
+                    ..senders(wanted.device, derived.senders.clone())
+                },
+            ))
+        }));
+        let cluster = state.cluster.clone();
+        drop(state);
 
         self.change_members(|members| {
             let mut has_changed = false;
@@ -91,6 +125,8 @@ impl Core {
         if !change(&mut rules.members) {
             return false;
         }
+
+        rules.in_tunnel = rules.members.tunnel_ruleset();
 
         // Most nodes that come to a network are already known from the routing mesh.
         let trusted = &self.options.local.overlay_sources;

@@ -5,24 +5,29 @@
 //! - the neighbour table maps an endpoint's IP address to its MAC address;
 //! - the forwarding table maps an endpoint's MAC address to the underlay address of its node.
 //!
-//! The controller repeats three steps. [`desired`] computes the wanted state of each network from
-//! the store. [`Overlay::observe`](super::device::Overlay::observe) reads the current state from
+//! The controller repeats three steps. [`derived`](crate::derived) computes the wanted state of each network
+//! from the store. [`Overlay::observe`](super::device::Overlay::observe) reads the current state from
 //! the kernel. [`plan`] compares the two and returns the list of [`Action`]s that remove the
 //! differences.
 //!
 //! ## Design notes
 //! - This module is pure: it calls neither the kernel nor the clock. The tests therefore apply
 //!   plans to a model of the kernel.
+//! - The tables are persistent maps. If the observed ones are an earlier copy of the wanted ones, a plan takes time
+//!   only for their differences.
 //! - A plan may be interrupted after any action. The next plan starts from the state that the
 //!   kernel then has, and leads to the same result. A property test checks this.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use imbl::ordset::DiffItem;
+use imbl::{OrdMap, OrdSet};
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_proto::assignment::{EndpointRecord, NetworkRecord};
+use shoal_proto::cluster_network::changes;
 use shoal_proto::host_network::overlay_overhead;
-use shoal_proto::id::NetworkId;
+use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
 use crate::addresses::mac_of;
@@ -51,10 +56,7 @@ pub struct Device {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
     pub device: Device,
-    /// Endpoints on other nodes: the endpoint's address, and the underlay address of its node.
-    pub endpoints: BTreeMap<Ipv4Addr, IpAddr>,
-    /// The IPv6 addresses of these endpoints, each with the IPv4 address of the same endpoint.
-    pub ipv6: BTreeMap<Ipv6Addr, Ipv4Addr>,
+    pub tables: Tables,
 }
 
 /// Current state of one network in the kernel.
@@ -62,11 +64,35 @@ pub struct Desired {
 pub struct Observed {
     /// The VXLAN device, or `None` if the network's namespace has none.
     pub device: Option<Device>,
-    /// Forwarding table: an endpoint's MAC address, and the underlay address of its node. The
-    /// kernel allows several nodes for one MAC address.
-    pub forwarding: BTreeSet<(Mac, IpAddr)>,
-    /// Neighbour table: an endpoint's IP address and its MAC address.
-    pub neighbours: BTreeMap<IpAddr, Mac>,
+    pub tables: Tables,
+}
+
+/// The entries of a VXLAN device for the endpoints on other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tables {
+    /// An endpoint's MAC address, and the underlay address of its node. The kernel allows several nodes for one MAC
+    /// address.
+    pub forwarding: OrdSet<(Mac, IpAddr)>,
+    /// An endpoint's IP address and its MAC address. The device answers ARP and neighbour solicitations from this table.
+    pub neighbours: OrdMap<IpAddr, Mac>,
+}
+
+impl Tables {
+    /// Adds an endpoint, whose node has the underlay address `node`.
+    pub fn insert(&mut self, addr: Ipv4Addr, ipv6: Option<Ipv6Addr>, node: IpAddr) {
+        self.forwarding.insert((mac_of(addr), node));
+        self.neighbours.insert(addr.into(), mac_of(addr));
+        self.neighbours
+            .extend(ipv6.map(|ipv6| (IpAddr::from(ipv6), mac_of(addr))));
+    }
+
+    pub fn remove(&mut self, addr: Ipv4Addr, ipv6: Option<Ipv6Addr>, node: IpAddr) {
+        self.forwarding.remove(&(mac_of(addr), node));
+        self.neighbours.remove(&IpAddr::V4(addr));
+        if let Some(ipv6) = ipv6 {
+            self.neighbours.remove(&IpAddr::V6(ipv6));
+        }
+    }
 }
 
 /// One change of the kernel's state.
@@ -100,26 +126,8 @@ impl Desired {
     pub fn as_observed(&self) -> Observed {
         Observed {
             device: Some(self.device),
-            forwarding: self.forwarding().into_iter().collect(),
-            neighbours: self.neighbours(),
+            tables: self.tables.clone(),
         }
-    }
-
-    /// Returns the wanted neighbour table, from which the device answers ARP and neighbour solicitations.
-    fn neighbours(&self) -> BTreeMap<IpAddr, Mac> {
-        let ipv4 = self.endpoints.keys().map(|addr| ((*addr).into(), *addr));
-        let ipv6 = self.ipv6.iter().map(|(addr, own)| ((*addr).into(), *own));
-        ipv4.chain(ipv6)
-            .map(|(addr, own)| (addr, mac_of(own)))
-            .collect()
-    }
-
-    /// Returns the wanted forwarding table: one node for each MAC address.
-    fn forwarding(&self) -> BTreeMap<Mac, IpAddr> {
-        self.endpoints
-            .iter()
-            .map(|(addr, node)| (mac_of(*addr), *node))
-            .collect()
     }
 }
 
@@ -139,17 +147,16 @@ impl Action {
     }
 }
 
-/// Computes the wanted state of one network on this node.
+/// Computes the wanted VXLAN device of a network on this node.
 ///
 /// `underlay_mtu` is the MTU, in bytes, of the link that carries the VXLAN packets.
-pub fn desired(
+pub fn desired_device(
     state: &ClusterNetworkState,
-    network: &ClusterNetwork,
+    record: &NetworkRecord,
     underlay_mtu: u32,
-) -> Desired {
-    let record = &network.record;
+) -> Device {
     let is_encrypted = record.tunnel.is_some();
-    let device = Device {
+    Device {
         vni: record.vni,
         port: state.data_path_port,
         local: match is_encrypted {
@@ -158,26 +165,6 @@ pub fn desired(
         },
         is_encrypted,
         mtu: network_mtu(record, state.data_path_addr, underlay_mtu),
-    };
-
-    let endpoints: BTreeMap<_, _> = network
-        .endpoints
-        .values()
-        .filter(|endpoint| endpoint.node != state.node_id)
-        .filter_map(|endpoint| Some((endpoint.addr, node_address(state, network, endpoint)?)))
-        // The kernel refuses an entry of the other IP version.
-        .filter(|(_, node)| node.is_ipv4() == device.local.is_ipv4())
-        .collect();
-
-    let ipv6 = endpoints
-        .keys()
-        .filter_map(|addr| Some((record.ipv6_of(*addr)?, *addr)))
-        .collect();
-
-    Desired {
-        device,
-        endpoints,
-        ipv6,
     }
 }
 
@@ -185,7 +172,7 @@ pub fn desired(
 /// has no underlay address, or while one of both nodes lacks its key for an encrypted
 /// network.
 pub(crate) fn node_address(
-    state: &ClusterNetworkState,
+    own: NodeId,
     network: &ClusterNetwork,
     endpoint: &EndpointRecord,
 ) -> Option<IpAddr> {
@@ -193,7 +180,7 @@ pub(crate) fn node_address(
         return endpoint.node_addr;
     }
 
-    network.peers.get(&state.node_id)?;
+    network.peers.get(&own)?;
     Some(network.peers.get(&endpoint.node)?.end.address.into())
 }
 
@@ -243,55 +230,40 @@ pub fn plan(
             additions.push(Action::CreateDevice(*id, wanted.device));
         }
 
-        plan_forwarding(*id, wanted, current, &mut removals, &mut additions);
-        plan_neighbours(*id, wanted, current, &mut removals, &mut additions);
+        plan_tables(
+            *id,
+            &wanted.tables,
+            &current.tables,
+            &mut removals,
+            &mut additions,
+        );
     }
 
     removals.append(&mut additions);
     removals
 }
 
-fn plan_forwarding(
+fn plan_tables(
     id: NetworkId,
-    wanted: &Desired,
-    current: &Observed,
+    wanted: &Tables,
+    current: &Tables,
     removals: &mut Vec<Action>,
     additions: &mut Vec<Action>,
 ) {
-    let forwarding = wanted.forwarding();
-
-    for (mac, node) in &current.forwarding {
-        if forwarding.get(mac) != Some(node) {
-            removals.push(Action::RemoveForwarding(id, *mac, *node));
+    for change in current.forwarding.diff(&wanted.forwarding) {
+        match change {
+            DiffItem::Remove((mac, node)) => {
+                removals.push(Action::RemoveForwarding(id, *mac, *node))
+            }
+            DiffItem::Add((mac, node)) => additions.push(Action::PutForwarding(id, *mac, *node)),
         }
     }
 
-    for (mac, node) in forwarding {
-        if !current.forwarding.contains(&(mac, node)) {
-            additions.push(Action::PutForwarding(id, mac, node));
-        }
-    }
-}
-
-fn plan_neighbours(
-    id: NetworkId,
-    wanted: &Desired,
-    current: &Observed,
-    removals: &mut Vec<Action>,
-    additions: &mut Vec<Action>,
-) {
-    let neighbours = wanted.neighbours();
-
-    for addr in current.neighbours.keys() {
-        // An entry with a wrong MAC address needs no removal: `PutNeighbour` replaces it.
-        if !neighbours.contains_key(addr) {
-            removals.push(Action::RemoveNeighbour(id, *addr));
-        }
-    }
-
-    for (addr, mac) in neighbours {
-        if current.neighbours.get(&addr) != Some(&mac) {
-            additions.push(Action::PutNeighbour(id, addr, mac));
+    for (addr, _, mac) in changes(&current.neighbours, &wanted.neighbours) {
+        match mac {
+            None => removals.push(Action::RemoveNeighbour(id, *addr)),
+            // An entry with a wrong MAC address needs no removal, because this replaces it.
+            Some(mac) => additions.push(Action::PutNeighbour(id, *addr, *mac)),
         }
     }
 }
@@ -325,6 +297,15 @@ mod tests {
         Ipv4Addr::new(10, 0, 1, n)
     }
 
+    fn with_endpoint(addr: Ipv4Addr, node: IpAddr) -> Desired {
+        let mut tables = Tables::default();
+        tables.insert(addr, None, node);
+        Desired {
+            device: device(4097),
+            tables,
+        }
+    }
+
     fn apply_all(networks: &mut Networks, actions: impl IntoIterator<Item = Action>) {
         for action in actions {
             apply(networks, action);
@@ -344,11 +325,14 @@ mod tests {
                 *network = Observed::default();
             }
             Action::RemoveForwarding(id, mac, node) => {
-                let removed = existing(networks, id).forwarding.remove(&(mac, node));
-                assert!(removed, "no such forwarding entry");
+                let removed = existing(networks, id)
+                    .tables
+                    .forwarding
+                    .remove(&(mac, node));
+                assert!(removed.is_some(), "no such forwarding entry");
             }
             Action::RemoveNeighbour(id, addr) => {
-                let removed = existing(networks, id).neighbours.remove(&addr);
+                let removed = existing(networks, id).tables.neighbours.remove(&addr);
                 assert!(removed.is_some(), "no such neighbour entry");
             }
             Action::CreateNetwork(id, _) => {
@@ -362,12 +346,12 @@ mod tests {
             Action::PutForwarding(id, mac, node) => {
                 let network = existing(networks, id);
                 assert!(network.device.is_some(), "entry without a device");
-                network.forwarding.insert((mac, node));
+                network.tables.forwarding.insert((mac, node));
             }
             Action::PutNeighbour(id, addr, mac) => {
                 let network = existing(networks, id);
                 assert!(network.device.is_some(), "entry without a device");
-                network.neighbours.insert(addr, mac);
+                network.tables.neighbours.insert(addr, mac);
             }
         }
     }
@@ -378,11 +362,7 @@ mod tests {
 
     #[test]
     fn a_network_that_matches_the_store_needs_no_action() {
-        let wanted = Desired {
-            device: device(4097),
-            endpoints: [(addr(5), node(2))].into(),
-            ipv6: BTreeMap::new(),
-        };
+        let wanted = with_endpoint(addr(5), node(2));
         let observed = [(NETWORK, wanted.as_observed())].into();
 
         let actions = plan(&[(NETWORK, wanted)].into(), &observed, &BTreeSet::new());
@@ -393,16 +373,8 @@ mod tests {
     #[test]
     fn an_endpoint_that_moved_is_forwarded_to_its_new_node_only() {
         let moved = addr(5);
-        let before = Desired {
-            device: device(4097),
-            endpoints: [(moved, node(2))].into(),
-            ipv6: BTreeMap::new(),
-        };
-        let after = Desired {
-            device: device(4097),
-            endpoints: [(moved, node(3))].into(),
-            ipv6: BTreeMap::new(),
-        };
+        let before = with_endpoint(moved, node(2));
+        let after = with_endpoint(moved, node(3));
 
         let actions = plan(
             &[(NETWORK, after)].into(),
@@ -436,13 +408,11 @@ mod tests {
         let endpoints = prop::collection::btree_map(endpoint, (1u8..6).prop_map(node), 0..12);
         let network =
             (any_device(), endpoints, any::<bool>()).prop_map(|(device, endpoints, is_dual)| {
-                let dual = endpoints.keys().filter(|_| is_dual);
-                let ipv6 = dual.map(|addr| (addr.to_ipv6_mapped(), *addr)).collect();
-                Desired {
-                    device,
-                    endpoints,
-                    ipv6,
+                let mut tables = Tables::default();
+                for (addr, node) in endpoints {
+                    tables.insert(addr, is_dual.then(|| addr.to_ipv6_mapped()), node);
                 }
+                Desired { device, tables }
             });
 
         prop::collection::btree_map((1u128..5).prop_map(NetworkId::from_bits), network, 0..4)
@@ -461,8 +431,10 @@ mod tests {
             (any_device(), forwarding, neighbours).prop_map(|(device, forwarding, neighbours)| {
                 Observed {
                     device: Some(device),
-                    forwarding,
-                    neighbours,
+                    tables: Tables {
+                        forwarding: forwarding.into(),
+                        neighbours: neighbours.into(),
+                    },
                 }
             });
         let network = prop_oneof![Just(Observed::default()), with_device];

@@ -35,7 +35,7 @@ pub(crate) struct Tally {
 
 /// Returns the endpoints of the tasks that the managers have put into service.
 fn serving(network: &ClusterNetwork) -> impl Iterator<Item = &EndpointRecord> {
-    let endpoints = network.endpoints.values();
+    let endpoints = network.endpoints.values().map(AsRef::as_ref);
     endpoints.filter(|endpoint| endpoint.serving && endpoint.service.is_some())
 }
 
@@ -109,7 +109,6 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use shoal_proto::assignment::NetworkRecord;
     use shoal_proto::id::{NodeId, ServiceId, TaskId};
@@ -135,6 +134,7 @@ mod tests {
             aliases: Vec::new(),
             serving: true,
             lost: false,
+            listed_early: false,
             answers_probes: false,
             former_ports: Vec::new(),
         };
@@ -155,23 +155,15 @@ mod tests {
             ingress: false,
             attachable: false,
             node_address: None,
+            former_owners: Vec::new(),
         };
-        let network = ClusterNetwork {
-            record,
-            endpoints: Arc::new(
-                (0..tasks)
-                    .map(|number| (owner(number), endpoint(number)))
-                    .collect(),
-            ),
-            services: BTreeMap::new(),
-            peers: BTreeMap::new(),
-        };
+        let network = ClusterNetwork::new(record, (0..tasks).map(endpoint));
         ClusterNetworkState {
             node_id: NodeId::default(),
             data_path_addr: Ipv4Addr::LOCALHOST.into(),
             data_path_port: 4789,
             networks: BTreeMap::from([(NETWORK, network)]),
-            published: BTreeMap::new(),
+            published: Default::default(),
         }
     }
 

@@ -76,7 +76,7 @@ fn elements_of(bridge: &BridgeRules) -> Vec<(String, Vec<Datum>, Value)> {
             vec![address(), link()],
             Value::None,
         );
-        if bridge.masquerade && !bridge.internal && bridge.mode != GatewayMode::Routed {
+        if bridge.hides_containers() {
             add(
                 &names::masquerade(subnet.prefix_len()),
                 vec![address()],
@@ -128,6 +128,7 @@ mod tests {
             ][flags as usize / 2 % 4],
             icc: flags & 4 != 0,
             masquerade: flags & 8 != 0,
+            source: None,
         };
         // The bits of `present` say which of four bridges exist.
         let rules = |present: u32, flags: u32| HostRules {
@@ -146,8 +147,8 @@ mod tests {
                 rules(after, before),
                 rules(after, after),
             ] {
-                let fresh = wanted.ruleset(&mut BridgeSets::default());
-                assert_eq!(wanted.ruleset(&mut kept), fresh);
+                let fresh = wanted.ruleset(&mut BridgeSets::default(), &mut Default::default());
+                assert_eq!(wanted.ruleset(&mut kept, &mut Default::default()), fresh);
             }
         }
     }

@@ -15,7 +15,7 @@ use shoal_model::options::PacketMark;
 use shoal_proto::spec::Protocol;
 
 use super::bridge_sets::BridgeSets;
-use super::mesh::MeshPort;
+use super::mesh::{MeshBalancers, MeshTable};
 use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, discard, names,
     service_key,
@@ -34,9 +34,9 @@ pub struct HostRules {
     pub relayed: BTreeSet<(Protocol, u16)>,
     /// Whether the companion listens on the published IPv4 ports.
     pub proxy: bool,
-    /// Name of the host's link to the routing mesh, and the mesh's subnet; `None` if the host is not connected.
-    pub ingress: Option<(String, ipnet::IpNet)>,
-    pub mesh: Vec<MeshPort>,
+    /// Name of the host's link to the routing mesh, and the mesh's subnets; `None` if the host is not connected.
+    pub ingress: Option<(String, Vec<IpNet>)>,
+    pub mesh: MeshTable,
     /// Number that selects the first backend of each port of the routing mesh.
     pub rotation: u64,
     /// Whether the kernel has loaded `br_netfilter`, which applies the rules inside of bridges, too.
@@ -61,6 +61,24 @@ pub struct BridgeRules {
     pub icc: bool,
     /// Whether packets that leave the network carry the host's address instead of the container's.
     pub masquerade: bool,
+    /// The host's address that they carry; `None` selects that of the link through which they leave.
+    pub source: Option<IpAddr>,
+}
+
+impl BridgeRules {
+    /// Returns whether the host replaces the source of packets that leave the network.
+    pub(super) fn hides_containers(&self) -> bool {
+        self.masquerade && !self.internal && self.mode != GatewayMode::Routed
+    }
+
+    fn chosen_source(&self) -> Option<Rule> {
+        let subnet = self.subnet.filter(|_| self.hides_containers())?;
+        let leaving = [
+            Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()),
+            Match::NotInterface(Field::Output, self.link.clone()),
+        ];
+        Some(Rule::new(leaving, Action::SendFrom(self.source?)))
+    }
 }
 
 pub(super) const SERVICE: [Field; 2] = [Field::Protocol, Field::Port];
@@ -93,17 +111,16 @@ fn jump(chain: &str) -> Action {
 }
 
 impl HostRules {
-    /// Returns the nftables rules. The ruleset is empty if the host needs no rules. `sets` has the
-    /// elements of the call before.
-    pub fn ruleset(&self, sets: &mut BridgeSets) -> Ruleset {
+    /// Returns the nftables rules. The ruleset is empty if the host needs no rules. `sets` and `balancers`
+    /// have the parts of the call before.
+    pub fn ruleset(&self, sets: &mut BridgeSets, balancers: &mut MeshBalancers) -> Ruleset {
         sets.update(&self.bridges);
-        let mut ruleset = Ruleset::new(self.version);
         if self.bridges.is_empty() && self.mesh.is_empty() && self.ingress.is_none() {
-            return ruleset;
+            return Ruleset::new(self.version);
         }
 
+        let mut ruleset = self.mesh(balancers);
         self.ports(&mut ruleset);
-        self.mesh(&mut ruleset);
         self.translation(sets, &mut ruleset);
         self.forwarding(sets, &mut ruleset);
         Self::isolation(sets, &mut ruleset);
@@ -277,6 +294,7 @@ impl HostRules {
             Action::Masquerade,
         )];
 
+        rules.extend(self.bridges.iter().filter_map(BridgeRules::chosen_source));
         let lengths: BTreeSet<u8> = self
             .bridges
             .iter()
@@ -449,6 +467,7 @@ impl HostRules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::mesh::{MeshPort, table};
 
     fn bridge(link: &str, subnet: &str) -> BridgeRules {
         let subnet = Some(subnet.parse().unwrap());
@@ -459,13 +478,16 @@ mod tests {
             mode: GatewayMode::Nat,
             icc: true,
             masquerade: true,
+            source: None,
         }
     }
 
     fn golden(name: &str, rules: &HostRules) {
         crate::golden::check(
             &format!("host-{name}.nft"),
-            &rules.ruleset(&mut BridgeSets::default()).to_text("shoal"),
+            &rules
+                .ruleset(&mut BridgeSets::default(), &mut Default::default())
+                .to_text("shoal"),
         );
     }
 
@@ -473,7 +495,7 @@ mod tests {
     fn nothing_needs_no_table() {
         assert!(
             HostRules::default()
-                .ruleset(&mut BridgeSets::default())
+                .ruleset(&mut BridgeSets::default(), &mut Default::default())
                 .is_empty()
         );
     }
@@ -598,8 +620,10 @@ mod tests {
 
         let first = bridge("br-1", "172.18.0.0/16");
         let second = bridge("br-2", "172.19.0.0/16");
-        let before = rules(vec![first.clone()]).ruleset(&mut BridgeSets::default());
-        let after = rules(vec![first, second]).ruleset(&mut BridgeSets::default());
+        let before =
+            rules(vec![first.clone()]).ruleset(&mut BridgeSets::default(), &mut Default::default());
+        let after =
+            rules(vec![first, second]).ruleset(&mut BridgeSets::default(), &mut Default::default());
         assert_eq!(before.chains, after.chains);
         assert_ne!(before.sets, after.sets);
     }
@@ -617,8 +641,11 @@ mod tests {
 
         let rules = HostRules {
             bridges: vec![bridge("shoal_gwbridge", "172.18.0.0/16")],
-            ingress: Some(("shoal_ingress".to_owned(), "10.0.0.0/24".parse().unwrap())),
-            mesh: vec![mesh(30000, &[5, 6, 7]), mesh(30001, &[8]), mesh(30002, &[])],
+            ingress: Some((
+                "shoal_ingress".to_owned(),
+                vec!["10.0.0.0/24".parse().unwrap()],
+            )),
+            mesh: table([mesh(30000, &[5, 6, 7]), mesh(30001, &[8]), mesh(30002, &[])]),
             rotation: 1,
             ..HostRules::default()
         };

@@ -22,6 +22,8 @@ use super::{PRIORITY_FILTER, accept, discard, protocol_number};
 use crate::data_path::PROBE_VNI;
 
 const NODES: &str = "overlay_nodes";
+const LOST: &str = "overlay_lost";
+const FORMER_OWNERS: &str = "overlay_former_owners";
 const SENDERS: &str = "overlay_senders";
 
 /// The senders that one network needs.
@@ -29,7 +31,10 @@ const SENDERS: &str = "overlay_senders";
 pub(crate) struct Senders {
     pub vni: u32,
     /// Underlay addresses of the other nodes. An encrypted network has none.
-    pub nodes: BTreeSet<IpAddr>,
+    pub nodes: imbl::OrdSet<IpAddr>,
+    pub is_encrypted: bool,
+    /// Lost nodes, each with an address that the cluster has taken back from it.
+    pub former_owners: BTreeSet<(IpAddr, std::net::Ipv4Addr)>,
 }
 
 /// The overlay networks of this node with their senders.
@@ -59,7 +64,8 @@ impl Members {
 
         let vxlan = Match::Port(protocol_number(Protocol::Udp), self.port);
         let judge = Action::Verdict(Verdict::Jump(SENDERS.to_owned()));
-        let input = vec![Rule::new([vxlan.clone()], judge)];
+        let mut input = Vec::from_iter(self.drop_former_owners(false, &mut ruleset));
+        input.push(Rule::new([vxlan.clone()], judge));
         ruleset.chain("overlay_input", filter(Hook::Input, input));
 
         // A container's packet would be masqueraded, and other nodes would take it for one of this node.
@@ -70,6 +76,47 @@ impl Members {
         forward.push(discard(leaving(Match::NotOutputGroup(group))));
         ruleset.chain("overlay_forward", filter(Hook::Forward, forward));
         ruleset
+    }
+
+    /// Returns the rules for the tunnel's namespace, where only peers can send.
+    pub(crate) fn tunnel_ruleset(&self) -> Ruleset {
+        let mut ruleset = Ruleset::new(IpVersion::V4);
+        if let Some(rule) = self.drop_former_owners(true, &mut ruleset) {
+            ruleset.chain("overlay_input", filter(Hook::Input, vec![rule]));
+        }
+        ruleset
+    }
+
+    /// Adds the chain that drops the frames of former owners, and returns the rule that leads to it. A MAC address
+    /// ends with its IPv4 address, which no other network has.
+    fn drop_former_owners(&self, is_encrypted: bool, ruleset: &mut Ruleset) -> Option<Rule> {
+        let networks = self
+            .networks
+            .values()
+            .filter(|one| one.is_encrypted == is_encrypted);
+        let owners = networks.flat_map(|network| &network.former_owners);
+        let owners = Vec::from_iter(owners.filter(|(node, _)| ruleset.version.has(*node)));
+        if owners.is_empty() {
+            return None;
+        }
+
+        let bits = ruleset.version.bits();
+        let rules = owners.iter().map(|(node, addr)| {
+            discard([
+                Match::Subnet(Field::Source, *node, bits),
+                Match::FrameSource(addr.octets()),
+            ])
+        });
+        ruleset.chain(FORMER_OWNERS, Chain::regular(rules.collect()));
+        let nodes = owners.iter().map(|(node, _)| vec![Datum::Address(*node)]);
+        ruleset.set(LOST, Set::of(&[Kind::Address], nodes));
+
+        let vxlan = Match::Port(protocol_number(Protocol::Udp), self.port);
+        let is_lost = Match::In(vec![Field::Source], LOST.to_owned());
+        Some(Rule::new(
+            [vxlan, is_lost],
+            Action::Verdict(Verdict::Jump(FORMER_OWNERS.to_owned())),
+        ))
     }
 
     fn sources<'a>(&'a self, subnets: &'a [IpNet]) -> impl Iterator<Item = Match> + 'a {
@@ -105,8 +152,19 @@ mod tests {
 
     fn members(version: IpVersion) -> Members {
         let network = |vni: u32, nodes: &[&str]| {
-            let nodes = nodes.iter().map(|addr| addr.parse().unwrap()).collect();
-            (NetworkId::from_bits(vni.into()), Senders { vni, nodes })
+            let nodes = nodes
+                .iter()
+                .map(|addr| addr.parse::<IpAddr>().unwrap())
+                .collect();
+            (
+                NetworkId::from_bits(vni.into()),
+                Senders {
+                    vni,
+                    nodes,
+                    is_encrypted: false,
+                    former_owners: BTreeSet::new(),
+                },
+            )
         };
         let networks = [
             network(4096, &["192.0.2.2", "192.0.2.3", "2001:db8::4"]),

@@ -5,10 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use shoal_engine_sys::nft::{
-    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
+    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Values, Verdict,
 };
+use shoal_proto::cluster_network::changes;
 use shoal_proto::spec::{PortConfig, Protocol};
 
+use super::balancers::{Balancer, Balancers};
 use super::host::{HostRules, SERVICE, SERVICE_KIND};
 use super::{PRIORITY_FILTER, PRIORITY_SOURCE, accept, balance, names, service_key};
 
@@ -16,6 +18,15 @@ use super::{PRIORITY_FILTER, PRIORITY_SOURCE, accept, balance, names, service_ke
 const SCOPED: &str = "mesh_at";
 /// Set of the backends that see the addresses of their clients.
 const SEEING: &str = "mesh_seeing";
+/// Map from the ports with backends to their chains.
+const SERVED: &str = "mesh";
+/// Set of the ports without backends.
+const IDLE: &str = "mesh_idle";
+
+/// The ports of the routing mesh for one IP version.
+pub type MeshTable = imbl::OrdMap<(Protocol, u16), std::sync::Arc<MeshPort>>;
+pub type MeshBalancers = Balancers<(Protocol, u16), std::sync::Arc<MeshPort>>;
+
 const DESTINATION: [Field; 3] = [Field::Destination, Field::Protocol, Field::Port];
 const DESTINATION_KIND: [Kind; 3] = [Kind::Address, Kind::Protocol, Kind::Port];
 
@@ -64,6 +75,25 @@ impl MeshPort {
         [vec![Datum::Address(addr)], service_key(self.protocol, port)].concat()
     }
 
+    fn balancer(&self, rotation: u64) -> Balancer {
+        let key = service_key(self.protocol, self.published);
+        let mut balancer = Balancer::default();
+        if !self.backends.is_empty() {
+            let chain = format!("mesh_{}_{}", self.protocol.as_str(), self.published);
+            balancer = Balancer::served(SERVED, key, chain, self.rules(rotation));
+        } else if self.spared.is_empty() && self.only_on.is_none() {
+            balancer.add_keys(IDLE, [key]);
+        }
+
+        let open = self.only_on.iter().flatten();
+        balancer.add_keys(SCOPED, open.map(|addr| self.key(*addr, self.published)));
+        balancer.add_keys(
+            SEEING,
+            self.seeing.iter().map(|one| self.key(one.ip(), one.port())),
+        );
+        balancer
+    }
+
     /// Returns the rules that give each backend the same share of the connections.
     fn rules(&self, rotation: u64) -> Vec<Rule> {
         let protocol = || Match::Protocol(super::protocol_number(self.protocol));
@@ -91,38 +121,37 @@ impl MeshPort {
             let is_spared = Match::Subnet(Field::Destination, network.addr(), network.prefix_len());
             Rule::new([is_spared], Action::Verdict(Verdict::Return))
         });
-        let elsewhere = self.only_on.as_ref().map(|_| {
-            let is_closed = Match::NotIn(DESTINATION.to_vec(), SCOPED.to_owned());
-            Rule::new([is_closed], Action::Verdict(Verdict::Return))
+        let elsewhere = self.only_on.as_ref().map(|open| {
+            // The set exists only while a port is open on some address.
+            let is_closed =
+                (!open.is_empty()).then(|| Match::NotIn(DESTINATION.to_vec(), SCOPED.to_owned()));
+            Rule::new(Vec::from_iter(is_closed), Action::Verdict(Verdict::Return))
         });
         spared.chain(elsewhere).chain(shares).chain(rest).collect()
     }
+}
+
+#[cfg(test)]
+pub(crate) fn table(ports: impl IntoIterator<Item = MeshPort>) -> MeshTable {
+    let entry = |port: MeshPort| ((port.protocol, port.published), std::sync::Arc::new(port));
+    ports.into_iter().map(entry).collect()
 }
 
 /// Returns the backends that were removed from UDP ports of the routing mesh, by port.
 ///
 /// UDP has no message that closes a connection. The kernel would continue to send packets to these
 /// backends, so the caller removes the tracked connections.
-pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, BTreeSet<IpAddr>> {
-    let udp = |port: &&MeshPort| port.protocol == Protocol::Udp;
-    let now: BTreeMap<u16, &[SocketAddr]> = after
-        .iter()
-        .filter(udp)
-        .map(|port| (port.published, port.backends.as_slice()))
-        .collect();
-
+pub fn lost_backends(before: &MeshTable, after: &MeshTable) -> BTreeMap<u16, BTreeSet<IpAddr>> {
     let mut lost = BTreeMap::new();
-    for port in before.iter().filter(udp) {
-        let kept = now.get(&port.published).copied().unwrap_or_default();
-        let gone: BTreeSet<_> = port
-            .backends
+    for (&(protocol, port), old, new) in changes(before, after) {
+        let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.backends));
+        let gone = old
             .iter()
-            .filter(|addr| !kept.contains(addr))
-            .map(|addr| addr.ip())
-            .collect();
-
-        if !gone.is_empty() {
-            lost.insert(port.published, gone);
+            .flat_map(|old| &old.backends)
+            .filter(|addr| !kept.contains(addr));
+        let gone = BTreeSet::from_iter(gone.map(SocketAddr::ip));
+        if protocol == Protocol::Udp && !gone.is_empty() {
+            lost.insert(port, gone);
         }
     }
 
@@ -130,29 +159,31 @@ pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, B
 }
 
 impl HostRules {
-    pub(super) fn mesh(&self, ruleset: &mut Ruleset) {
-        self.mesh_ports(ruleset);
-        self.mesh_scopes(ruleset);
-        self.mesh_sources(ruleset);
-    }
+    /// Returns the first part of the host's rules.
+    pub(super) fn mesh(&self, balancers: &mut MeshBalancers) -> Ruleset {
+        let ports = std::slice::from_ref(&self.mesh);
+        balancers.follow(ports, self.rotation, |_, port| port.balancer(self.rotation));
 
-    fn mesh_scopes(&self, ruleset: &mut Ruleset) {
-        if self.mesh.iter().all(|port| port.only_on.is_none()) {
-            return;
+        let mut ruleset = Ruleset {
+            chains: balancers.chains(),
+            ..Ruleset::new(self.version)
+        };
+        for name in [SCOPED, SEEING]
+            .into_iter()
+            .filter(|name| balancers.has_elements(name))
+        {
+            ruleset.set(name, balancers.set(name, &DESTINATION_KIND, Values::None));
         }
-        let mut keys = Vec::new();
-        for port in &self.mesh {
-            let open = port.only_on.iter().flatten();
-            keys.extend(open.map(|addr| port.key(*addr, port.published)));
-        }
-        ruleset.set(SCOPED, Set::of(&DESTINATION_KIND, keys));
+        Self::mesh_ports(balancers, &mut ruleset);
+        self.mesh_sources(&mut ruleset);
+        ruleset
     }
 
     /// Gives connections to the mesh the host's address, without which the answers would not come back through this
     /// host. Tasks that see their clients have a [way back](super::way_back) of their own. It does not work for
     /// addresses that mean something else to the task: those of the mesh, of bridges and of the host itself.
     fn mesh_sources(&self, ruleset: &mut Ruleset) {
-        let Some((link, subnet)) = &self.ingress else {
+        let Some((link, subnets)) = &self.ingress else {
             return;
         };
         let to_mesh = || {
@@ -168,19 +199,16 @@ impl HostRules {
             )
         };
 
-        let mut seeing = Vec::new();
-        for port in &self.mesh {
-            seeing.extend(port.seeing.iter().map(|one| port.key(one.ip(), one.port())));
-        }
         let mut rules = Vec::new();
-        if !seeing.is_empty() {
-            ruleset.set(SEEING, Set::of(&DESTINATION_KIND, seeing));
+        if ruleset.sets.contains_key(SEEING) {
+            let inside = subnets
+                .iter()
+                .map(|one| Match::Subnet(Field::Source, one.network(), one.prefix_len()));
             let nearby = [
-                Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()),
                 Match::In(vec![Field::Input], names::BRIDGES.to_owned()),
                 Match::LocalSource,
             ];
-            rules.extend(nearby.map(Some).map(hide));
+            rules.extend(inside.chain(nearby).map(Some).map(hide));
             rules.push(accept([Match::In(DESTINATION.to_vec(), SEEING.to_owned())]));
         }
         rules.push(hide(None));
@@ -189,28 +217,14 @@ impl HostRules {
         ruleset.chain("to_mesh", chain);
     }
 
-    fn mesh_ports(&self, ruleset: &mut Ruleset) {
-        let name = |port: &MeshPort| format!("mesh_{}_{}", port.protocol.as_str(), port.published);
-        let (served, idle): (Vec<_>, Vec<_>) =
-            self.mesh.iter().partition(|port| !port.backends.is_empty());
-        for port in &served {
-            ruleset.chain(name(port), Chain::regular(port.rules(self.rotation)));
-        }
+    fn mesh_ports(balancers: &MeshBalancers, ruleset: &mut Ruleset) {
+        ruleset.set(
+            SERVED,
+            balancers.set(SERVED, &SERVICE_KIND, Values::Verdicts),
+        );
+        ruleset.set(IDLE, balancers.set(IDLE, &SERVICE_KIND, Values::None));
 
-        let lead = served.iter().map(|port| {
-            (
-                service_key(port.protocol, port.published),
-                Verdict::Jump(name(port)),
-            )
-        });
-
-        ruleset.set("mesh", Set::verdicts(&SERVICE_KIND, lead));
-        let refuse = idle
-            .iter()
-            .filter(|port| port.spared.is_empty() && port.only_on.is_none())
-            .map(|port| service_key(port.protocol, port.published));
-        ruleset.set("mesh_idle", Set::of(&SERVICE_KIND, refuse));
-        let idle = || Match::In(SERVICE.to_vec(), "mesh_idle".to_owned());
+        let idle = || Match::In(SERVICE.to_vec(), IDLE.to_owned());
         ruleset.chain(
             "input",
             Chain::base(
@@ -254,6 +268,7 @@ mod tests {
             port(Protocol::Udp, 55, &[8]),
         ];
 
+        let (before, after) = (table(before), table(after));
         let lost = lost_backends(&before, &after);
         let gone = |last| BTreeSet::from([IpAddr::from([10, 0, 0, last])]);
         assert_eq!(lost, BTreeMap::from([(53, gone(5)), (54, gone(7))]));
@@ -298,16 +313,18 @@ mod tests {
         let tasks = [(5, &former[..]), (6, &[])]
             .map(|(last, ports)| (IpAddr::from([247, 0, 0, last]), ports));
         let rules = HostRules {
-            ingress: Some(("shoal_ingress".to_owned(), "10.0.0.0/24".parse().unwrap())),
-            mesh: vec![MeshPort {
+            ingress: Some((
+                "shoal_ingress".to_owned(),
+                vec!["10.0.0.0/24".parse().unwrap()],
+            )),
+            mesh: table([MeshPort {
                 only_on: Some(vec![[192, 168, 1, 2].into()]),
                 ..MeshPort::new(&port, tasks.into_iter())
-            }],
+            }]),
             ..HostRules::default()
         };
 
-        let mut ruleset = Ruleset::default();
-        rules.mesh(&mut ruleset);
+        let ruleset = rules.mesh(&mut Default::default());
         crate::golden::check("mesh-options.nft", &ruleset.to_text("shoal"));
     }
 }

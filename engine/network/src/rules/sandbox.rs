@@ -1,15 +1,15 @@
 //! nftables rules in the network namespace of a container. They redirect DNS queries to the
 //! container's DNS server, and distribute connections to a service among its backends.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::nft::{
-    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
+    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Values,
 };
 
+use super::balancers::{Balancer, Balancers};
 use super::way_back::WayBack;
 use super::{PRIORITY_DESTINATION, PRIORITY_FILTER, accept, balance};
 
@@ -25,6 +25,15 @@ const CLOSED_PORT: u16 = 1;
 
 const ICMPV6: u8 = 58;
 
+const SERVED: &str = "virtual";
+const IDLE: &str = "idle";
+
+/// Virtual IP addresses of services, each with the addresses of its backends.
+pub type VirtualAddresses = imbl::OrdMap<IpAddr, Vec<IpAddr>>;
+
+/// The balancers of a sandbox's last rules, for IPv4 and for IPv6.
+pub type SandboxBalancers = [Balancers<IpAddr, Vec<IpAddr>>; 2];
+
 /// Data from which the rules of a sandbox are built.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxRules {
@@ -32,8 +41,8 @@ pub struct SandboxRules {
     /// server. The rules redirect port 53 to these ports, so that the container itself can still
     /// bind port 53.
     pub names: Option<(u16, u16)>,
-    /// Virtual IP addresses of services, each with the addresses of its backends.
-    pub virtual_addresses: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// One map for each overlay network of the sandbox.
+    pub virtual_addresses: Vec<VirtualAddresses>,
     /// Number that selects the first backend of each virtual IP address.
     pub rotation: u64,
     /// Subnets of the routing mesh, if the sandbox is on it.
@@ -50,23 +59,26 @@ fn chain_of(addr: IpAddr) -> String {
 
 /// Lets the container only answer on the routing mesh. Tasks of all stacks are on that network, and must not
 /// reach each other's unpublished ports through it.
-fn keep_off(subnet: IpNet, link: &str, ruleset: &mut Ruleset) {
+fn keep_off(subnets: &[&IpNet], link: &str, ruleset: &mut Ruleset) {
     for (name, hook) in [
         ("mesh_output", Hook::Output),
         ("mesh_forward", Hook::Forward),
     ] {
-        let others = [
-            Match::Subnet(Field::Destination, subnet.network(), subnet.prefix_len()),
-            Match::NotInterface(Field::Output, "lo".to_owned()),
-        ];
+        let others = subnets.iter().map(|subnet| {
+            [
+                Match::Subnet(Field::Destination, subnet.network(), subnet.prefix_len()),
+                Match::NotInterface(Field::Output, "lo".to_owned()),
+            ]
+        });
         let mut rules = vec![accept([Match::Established])];
         if ruleset.version == IpVersion::V6 {
-            // Neighbour discovery belongs to no connection. Link-local addresses lead to other tasks, too.
-            let on_link = [Match::Interface(Field::Output, link.to_owned())];
+            // Neighbour discovery belongs to no connection.
             rules.push(accept([Match::Protocol(ICMPV6)]));
-            rules.push(Rule::new(on_link, Action::Reject));
         }
-        rules.push(Rule::new(others, Action::Reject));
+        // Link-local addresses lead to other tasks, too, and so does a subnet that these rules do not know yet.
+        let on_link = [Match::Interface(Field::Output, link.to_owned())];
+        rules.push(Rule::new(on_link, Action::Reject));
+        rules.extend(others.map(|others| Rule::new(others, Action::Reject)));
         ruleset.chain(
             name,
             Chain::base(Purpose::Filter, hook, PRIORITY_FILTER, rules),
@@ -76,17 +88,32 @@ fn keep_off(subnet: IpNet, link: &str, ruleset: &mut Ruleset) {
 
 impl SandboxRules {
     /// Returns the nftables rules for one IP version. The ruleset is empty if the sandbox needs no rules.
-    pub fn ruleset(&self, version: IpVersion) -> Ruleset {
-        let mut ruleset = Ruleset::new(version);
-        if let Some(subnet) = self.ingress.iter().find(|one| version.has(one.addr())) {
-            keep_off(*subnet, &self.ingress_link, &mut ruleset);
+    pub fn ruleset(&self, version: IpVersion, balancers: &mut SandboxBalancers) -> Ruleset {
+        let balancers = &mut balancers[usize::from(version == IpVersion::V6)];
+        balancers.follow(
+            &self.virtual_addresses,
+            self.rotation,
+            |addr, backends| match version.has(*addr) {
+                true => self.balancer(*addr, backends),
+                false => Balancer::default(),
+            },
+        );
+
+        let mut ruleset = Ruleset {
+            chains: balancers.chains(),
+            ..Ruleset::new(version)
+        };
+        let mesh = Vec::from_iter(self.ingress.iter().filter(|one| version.has(one.addr())));
+        if !mesh.is_empty() {
+            keep_off(&mesh, &self.ingress_link, &mut ruleset);
         }
+
         for way in self.ways_back.iter().filter(|way| way.version() == version) {
             way.add_rules(&mut ruleset);
         }
 
         let names = self.names.filter(|_| version.has(NAME_SERVER));
-        let has_services = self.virtual_addresses.keys().any(|one| version.has(*one));
+        let has_services = balancers.has_elements(SERVED) || balancers.has_elements(IDLE);
         if names.is_none() && !has_services {
             return ruleset;
         }
@@ -107,13 +134,13 @@ impl SandboxRules {
         }
 
         if has_services {
-            self.balancing(&mut ruleset);
-            let lookup = Action::Lookup(vec![Field::Destination], "virtual".to_owned());
+            Self::balancing(balancers, &mut ruleset);
+            let lookup = Action::Lookup(vec![Field::Destination], SERVED.to_owned());
             let lookup = Rule::new([], lookup);
             rules.push(lookup.clone());
             // A filter rule would make `sendto` fail, which senders of metrics and logs do not expect. The
             // kernel answers this closed port with "port unreachable".
-            let idle = Match::In(vec![Field::Destination], "idle".to_owned());
+            let idle = Match::In(vec![Field::Destination], IDLE.to_owned());
             let loopback = match version {
                 IpVersion::V4 => NAME_SERVER.into(),
                 IpVersion::V6 => Ipv6Addr::LOCALHOST.into(),
@@ -136,39 +163,32 @@ impl SandboxRules {
         ruleset
     }
 
-    fn balancing(&self, ruleset: &mut Ruleset) {
-        let (served, idle): (Vec<_>, Vec<_>) = self
-            .virtual_addresses
-            .iter()
-            .filter(|(addr, _)| ruleset.version.has(**addr))
-            .partition(|(_, behind)| !behind.is_empty());
-
-        for (addr, backends) in &served {
-            let turn = self.rotation.wrapping_add(ip::number(**addr) as u64);
-            let actions = balance(backends, turn, None).into_iter();
-            ruleset.chain(
-                chain_of(**addr),
-                Chain::regular(actions.map(|action| Rule::new([], action)).collect()),
-            );
+    fn balancer(&self, addr: IpAddr, backends: &[IpAddr]) -> Balancer {
+        let key = vec![Datum::Address(addr)];
+        if backends.is_empty() {
+            let mut idle = Balancer::default();
+            idle.add_keys(IDLE, [key]);
+            return idle;
         }
 
-        let lead = served.iter().map(|(addr, _)| {
-            (
-                vec![Datum::Address(**addr)],
-                Verdict::Jump(chain_of(**addr)),
-            )
-        });
+        let turn = self.rotation.wrapping_add(ip::number(addr) as u64);
+        let actions = balance(backends, turn, None).into_iter();
+        Balancer::served(
+            SERVED,
+            key,
+            chain_of(addr),
+            actions.map(|action| Rule::new([], action)).collect(),
+        )
+    }
 
-        ruleset.set("virtual", Set::verdicts(&[Kind::Address], lead));
+    fn balancing(balancers: &Balancers<IpAddr, Vec<IpAddr>>, ruleset: &mut Ruleset) {
         ruleset.set(
-            "idle",
-            Set::of(
-                &[Kind::Address],
-                idle.iter().map(|(addr, _)| vec![Datum::Address(**addr)]),
-            ),
+            SERVED,
+            balancers.set(SERVED, &[Kind::Address], Values::Verdicts),
         );
+        ruleset.set(IDLE, balancers.set(IDLE, &[Kind::Address], Values::None));
 
-        let nobody = || Match::In(vec![Field::Destination], "idle".to_owned());
+        let nobody = || Match::In(vec![Field::Destination], IDLE.to_owned());
         let rules = vec![
             Rule::new([nobody(), Match::Protocol(6)], Action::Reset),
             Rule::new([nobody()], Action::Reject),
@@ -188,13 +208,19 @@ mod tests {
     fn golden(name: &str, rules: &SandboxRules) {
         crate::golden::check(
             &format!("sandbox-{name}.nft"),
-            &rules.ruleset(IpVersion::V4).to_text("shoal"),
+            &rules
+                .ruleset(IpVersion::V4, &mut Default::default())
+                .to_text("shoal"),
         );
     }
 
     #[test]
     fn nothing_needs_no_table() {
-        assert!(SandboxRules::default().ruleset(IpVersion::V4).is_empty());
+        assert!(
+            SandboxRules::default()
+                .ruleset(IpVersion::V4, &mut Default::default())
+                .is_empty()
+        );
     }
 
     #[test]
@@ -211,7 +237,7 @@ mod tests {
     #[test]
     fn virtual_addresses() {
         let ip = |last| IpAddr::from([10, 0, 1, last]);
-        let virtual_addresses = BTreeMap::from([
+        let virtual_addresses = VirtualAddresses::from_iter([
             (ip(2), vec![ip(5), ip(6), ip(7)]),
             (ip(3), vec![ip(8)]),
             (ip(4), vec![]),
@@ -222,7 +248,7 @@ mod tests {
             &SandboxRules {
                 ways_back: Vec::new(),
                 names: Some((40001, 40002)),
-                virtual_addresses,
+                virtual_addresses: vec![virtual_addresses],
                 rotation: 7,
                 ..SandboxRules::default()
             },
@@ -234,21 +260,27 @@ mod tests {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let mut rules = SandboxRules {
             names: Some((40001, 40002)),
-            virtual_addresses: [(ip("10.0.1.2"), vec![ip("10.0.1.5")])].into(),
+            virtual_addresses: vec![VirtualAddresses::unit(ip("10.0.1.2"), vec![ip("10.0.1.5")])],
             ingress: vec!["10.0.0.0/24".parse().unwrap()],
             ingress_link: "eth0".to_owned(),
             ..SandboxRules::default()
         };
-        assert!(rules.ruleset(IpVersion::V6).is_empty());
+        assert!(
+            rules
+                .ruleset(IpVersion::V6, &mut Default::default())
+                .is_empty()
+        );
 
-        let ipv4 = rules.ruleset(IpVersion::V4);
+        let ipv4 = rules.ruleset(IpVersion::V4, &mut Default::default());
         rules.ingress.push("fd00::/64".parse().unwrap());
-        rules.virtual_addresses.extend([
+        rules.virtual_addresses[0].extend([
             (ip("fd01::2"), vec![ip("fd01::5"), ip("fd01::6")]),
             (ip("fd01::3"), vec![]),
         ]);
-        assert_eq!(rules.ruleset(IpVersion::V4), ipv4);
-        let text = rules.ruleset(IpVersion::V6).to_text("shoal");
+        assert_eq!(rules.ruleset(IpVersion::V4, &mut Default::default()), ipv4);
+        let text = rules
+            .ruleset(IpVersion::V6, &mut Default::default())
+            .to_text("shoal");
         crate::golden::check("sandbox-ipv6.nft", &text);
     }
 

@@ -37,8 +37,10 @@ const ENTRY_MARKS: &str = "entry_marks";
 pub struct WayBack {
     /// Name of the task's link to the routing mesh.
     pub link: String,
-    /// The task's address on that link, with the prefix length of the mesh.
+    /// The task's address on that link, with the prefix length of its subnet.
     pub addr: IpNet,
+    /// The other subnets of the mesh in this IP version.
+    pub other_subnets: Vec<IpNet>,
     /// The task's address on the link of its default route; `None` without such a route.
     pub default_source: Option<IpAddr>,
     /// The routers of all nodes, beginning with that of this node: each with its IPv4 address, and with its address
@@ -78,11 +80,17 @@ impl WayBack {
         self.refuse_new_connections(ruleset);
     }
 
+    fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        std::iter::once(self.addr).chain(self.other_subnets.iter().copied())
+    }
+
     fn outside_clients(&self) -> Vec<Match> {
-        vec![
-            Match::Interface(Field::Input, self.link.clone()),
-            Match::NotSubnet(Field::Source, self.addr.network(), self.addr.prefix_len()),
-        ]
+        let outside = self
+            .subnets()
+            .map(|one| Match::NotSubnet(Field::Source, one.network(), one.prefix_len()));
+        std::iter::once(Match::Interface(Field::Input, self.link.clone()))
+            .chain(outside)
+            .collect()
     }
 
     /// A UDP server that listens on all addresses answers from the address of its default route. Unless the request
@@ -136,7 +144,8 @@ impl WayBack {
         }
         if let Some((nearest, _)) = self.routers.first() {
             let table = mark_of(*nearest);
-            entries.insert(Entry::Route(table, Route::direct(link, self.addr)));
+            let routes = self.subnets().map(|subnet| Route::direct(link, subnet));
+            entries.extend(routes.map(|route| Entry::Route(table, route)));
             entries.insert(rule(BY_SOURCE, Some(self.addr.addr()), None, table));
             entries.insert(rule(LAST_RESORT, None, None, table));
         }
@@ -153,6 +162,7 @@ mod tests {
         WayBack {
             link: "eth0".to_owned(),
             addr: "10.0.0.9/24".parse().unwrap(),
+            other_subnets: Vec::new(),
             default_source: "172.18.0.3".parse().ok(),
             routers: routers.map(|addr| (addr, addr.into())).collect(),
         }

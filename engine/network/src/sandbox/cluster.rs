@@ -91,7 +91,7 @@ impl Core {
             add_overlay_endpoint(&mut self.state.lock(), id, attachment, link, endpoint_id)?;
         let work = || {
             self.create_overlay_link(id, attachment, &endpoint)?;
-            self.route_subnets(id, &endpoint, attachment.network)?;
+            self.route_subnets(id, &mut self.live(id)?.kernel.lock())?;
             let mut options = EndpointOptions {
                 sysctls: attachment.sysctls.clone(),
                 ..EndpointOptions::default()

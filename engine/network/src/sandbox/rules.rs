@@ -1,13 +1,17 @@
 //! Applies the wanted names, ports and nftables rules to a sandbox.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::nft::Table;
+use shoal_proto::cluster_network::changes;
 
 use crate::core::{Core, SANDBOX_TABLE};
 use crate::error::{NetworkError, Result};
+use crate::half_closed;
 use crate::mesh::way_back;
-use crate::rules::sandbox::SandboxRules;
+use crate::rules::sandbox::{SandboxRules, VirtualAddresses};
 use crate::state::SandboxKernel;
 
 impl Core {
@@ -37,7 +41,17 @@ impl Core {
             kernel.rules = Some(Table::new(socket, SANDBOX_TABLE));
         }
 
-        self.apply_sandbox_rules(&mut kernel, rules)
+        // A backend in a new subnet needs its route first.
+        let routed = self.route_subnets(id, &mut kernel);
+        let was_tracking = is_tracking(&kernel.applied);
+        self.apply_sandbox_rules(&mut kernel, rules)?;
+        if !was_tracking
+            && is_tracking(&kernel.applied)
+            && let Ok(namespace) = live.namespace()
+        {
+            half_closed::keep(&namespace);
+        }
+        routed
     }
 
     /// Applies nftables rules in a sandbox, unless the kernel already has them.
@@ -53,7 +67,8 @@ impl Core {
         if kernel.applied.ways_back != rules.ways_back {
             way_back::sync_routes(&mut kernel.route, &rules.ways_back)?;
         }
-        table.apply_all(&IpVersion::BOTH.map(|version| rules.ruleset(version)))?;
+        let balancers = &mut kernel.balancers;
+        table.apply_all(&IpVersion::BOTH.map(|version| rules.ruleset(version, balancers)))?;
         let before = std::mem::replace(&mut kernel.applied, rules);
         self.forget_backends(kernel, &before);
         Ok(())
@@ -63,25 +78,34 @@ impl Core {
     /// closes a connection, so the kernel would continue to send packets to these backends.
     fn forget_backends(&self, kernel: &mut SandboxKernel, before: &SandboxRules) {
         let after = &kernel.applied.virtual_addresses;
-        let lost = before.virtual_addresses.iter().any(|(addr, behind)| {
-            let now = after.get(addr).map_or(&[][..], Vec::as_slice);
-            // Datagrams for a service without backends went to a closed port.
-            let was_idle = behind.is_empty() && !now.is_empty();
-            was_idle || behind.iter().any(|backend| !now.contains(backend))
-        });
+        let now = |addr| {
+            after
+                .iter()
+                .find_map(|map| map.get(addr))
+                .map_or(&[][..], Vec::as_slice)
+        };
+        let empty = VirtualAddresses::new();
+        let mut lost = BTreeMap::new();
+        for (index, map) in before.virtual_addresses.iter().enumerate() {
+            for (addr, behind, _) in changes(map, after.get(index).unwrap_or(&empty)) {
+                let (Some(behind), now) = (behind, now(addr)) else {
+                    continue;
+                };
+                // Datagrams for a service without backends went to a closed port.
+                let was_idle = behind.is_empty() && !now.is_empty();
+                if was_idle || !BTreeSet::from_iter(behind).is_subset(&BTreeSet::from_iter(now)) {
+                    lost.insert(*addr, now);
+                }
+            }
+        }
 
-        let (true, Some(table)) = (lost, &mut kernel.rules) else {
+        let (false, Some(table)) = (lost.is_empty(), &mut kernel.rules) else {
             return;
         };
-
-        let old = &before.virtual_addresses;
         let forgotten = conntrack::forget(table.socket(), |connection| {
-            let service = connection.destination;
-            let backend = connection.answers_from;
-            let behind = after.get(&service);
+            let now = lost.get(&connection.destination);
             connection.protocol == 17
-                && old.contains_key(&service)
-                && behind.is_none_or(|now| !now.contains(&backend))
+                && now.is_some_and(|now| !now.contains(&connection.answers_from))
         });
 
         if let Err(error) = forgotten {
@@ -92,4 +116,9 @@ impl Core {
             );
         }
     }
+}
+
+/// Returns whether connections of the sandbox depend on their entries in the kernel's table.
+fn is_tracking(rules: &SandboxRules) -> bool {
+    !rules.ingress.is_empty() || rules.virtual_addresses.iter().any(|map| !map.is_empty())
 }

@@ -1,44 +1,61 @@
 //! Routes between the IPv4 subnets of an overlay network.
 
+use ipnet::Ipv4Net;
 use shoal_engine_sys::netlink::address::{self, Route};
 use shoal_engine_sys::netlink::link;
-use shoal_proto::id::NetworkId;
 use shoal_proto::subnets::Subnets;
 
 use crate::core::Core;
 use crate::error::Result;
-use crate::overlay::device::vanished;
-use crate::state::Endpoint;
+use crate::state::{Endpoint, SandboxKernel, State, Target};
 
 impl Core {
-    /// Adds routes to the other IPv4 subnets of the network. All share one segment, so no router is needed.
-    pub(super) fn route_subnets(
-        &self,
-        id: &str,
-        endpoint: &Endpoint,
-        network: NetworkId,
-    ) -> Result<()> {
-        let others = {
+    /// Adds the missing routes to the other subnets of the sandbox's overlay networks. All subnets of a network share
+    /// one segment, so no router is needed.
+    pub(super) fn route_subnets(&self, id: &str, kernel: &mut SandboxKernel) -> Result<()> {
+        let mut missing = Vec::new();
+        {
             let state = self.state.lock();
-            let own = endpoint.info.addresses.ipv4();
-            let subnets = state
-                .cluster_network(network)
-                .and_then(|one| one.record.subnets());
-            let all = subnets.into_iter().flat_map(Subnets::ipv4);
-            Vec::from_iter(all.filter(|one| own.is_some_and(|own| !one.subnet.contains(&own))))
-        };
-        if others.is_empty() {
-            return Ok(());
+            for endpoint in state
+                .records
+                .get(id)
+                .iter()
+                .flat_map(|record| &record.endpoints)
+            {
+                let info = &endpoint.info;
+                let keys = other_subnets(&state, endpoint)
+                    .map(|subnet| (info.endpoint_id.clone(), subnet));
+                let keys = keys.filter(|key| !kernel.routed.contains(key));
+                missing.extend(keys.map(|key| (info.interface.clone(), key)));
+            }
         }
 
-        let live = self.live(id)?;
-        let mut kernel = live.kernel.lock();
-        let name = &endpoint.info.interface;
-        let found = link::find(&mut kernel.route, name)?.ok_or_else(|| vanished(name))?;
-        for other in others {
-            let route = Route::direct(found.index, other.subnet);
-            kernel.route.request(address::put_route(route))?;
+        for (interface, key) in missing {
+            // A link that is still being attached gets its routes at the end of that.
+            if let Some(found) = link::find(&mut kernel.route, &interface)?.filter(|link| link.up) {
+                kernel
+                    .route
+                    .request(address::put_route(Route::direct(found.index, key.1)))?;
+                kernel.routed.insert(key);
+            }
         }
         Ok(())
     }
+}
+
+fn other_subnets<'a>(
+    state: &'a State,
+    endpoint: &Endpoint,
+) -> impl Iterator<Item = Ipv4Net> + use<'a> {
+    let network = match endpoint.target {
+        Target::Cluster { network, .. } => state.cluster_network(network),
+        Target::Local(_) => None,
+    };
+    let subnets = network.and_then(|network| network.record.subnets());
+    let own = endpoint.info.addresses.ipv4();
+    let all = subnets
+        .into_iter()
+        .flat_map(Subnets::ipv4)
+        .map(|one| one.subnet);
+    all.filter(move |subnet| own.is_some_and(|own| !subnet.contains(&own)))
 }

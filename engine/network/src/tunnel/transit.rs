@@ -10,6 +10,7 @@ use shoal_engine_sys::netlink::address::{self, Address, Route};
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, Request};
 use shoal_engine_sys::netns::{self, Namespace};
+use shoal_engine_sys::nft::Table;
 
 use super::DEVICE;
 use crate::error::{NetworkError, Result};
@@ -24,6 +25,7 @@ pub(crate) struct Transit {
     pub namespace: Namespace,
     /// Netlink socket in the namespace.
     pub route: NetlinkSocket,
+    pub rules: Table,
     path: PathBuf,
 }
 
@@ -35,10 +37,11 @@ impl Transit {
                 true => Namespace::open(&path)?,
                 false => Namespace::create(settings)?.0,
             };
-            let route = namespace.enter(|| NetlinkSocket::open(Family::Route))??;
-            Ok((namespace, route))
+            let sockets = || [Family::Route, Family::Netfilter].map(NetlinkSocket::open);
+            let [route, netfilter] = namespace.enter(sockets)?;
+            Ok((namespace, route?, netfilter?))
         };
-        let (namespace, mut route) =
+        let (namespace, mut route, netfilter) =
             open().map_err(NetworkError::io("open the namespace of encrypted networks"))?;
         route.request(link::set_up(1))?;
 
@@ -46,6 +49,7 @@ impl Transit {
             id,
             namespace,
             route,
+            rules: Table::new(netfilter, crate::core::SANDBOX_TABLE),
             path,
         };
         transit.ensure_bound().map(|_| transit)

@@ -41,13 +41,8 @@ pub fn forget(
     socket: &mut NetlinkSocket,
     choose: impl Fn(&Connection) -> bool,
 ) -> Result<usize, NetlinkError> {
-    // A list takes milliseconds, because the kernel walks through one table for all namespaces.
-    if is_empty(socket)? {
-        return Ok(0);
-    }
-    let request = Request::new(IPCTNL_MSG_CT_GET, 0, "list tracked connections").body(&[0; 4]);
     let mut requests = Vec::new();
-    for message in socket.dump(&request)? {
+    for message in dump(socket)? {
         let attrs = message.body.get(4..).unwrap_or(&[]);
         if !parse(attrs).is_some_and(|connection| choose(&connection)) {
             continue;
@@ -75,6 +70,23 @@ pub fn forget(
         .find(|error| !error.missing());
 
     failed.map_or(Ok(requests.len()), Err)
+}
+
+/// Returns all tracked connections of the socket's namespace.
+pub fn list(socket: &mut NetlinkSocket) -> Result<Vec<Connection>, NetlinkError> {
+    let messages = dump(socket)?.into_iter();
+    Ok(messages
+        .filter_map(|message| parse(message.body.get(4..)?))
+        .collect())
+}
+
+fn dump(socket: &mut NetlinkSocket) -> Result<Vec<super::Message>, NetlinkError> {
+    // A list takes milliseconds, because the kernel walks through one table for all namespaces.
+    if is_empty(socket)? {
+        return Ok(Vec::new());
+    }
+
+    socket.dump(&Request::new(IPCTNL_MSG_CT_GET, 0, "list tracked connections").body(&[0; 4]))
 }
 
 /// Returns whether the namespace of the socket has no tracked connection.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 
 use super::wire::{self, TableId};
-use super::{Chain, Ruleset, Set};
+use super::{Ruleset, Set};
 use crate::netlink::Request;
 
 /// Returns messages that replace the whole table.
-pub(super) fn replace(table: TableId<'_>, wanted: &Ruleset) -> Vec<Request> {
+pub(super) fn replace(table: TableId<'_>, wanted: &Ruleset, next_set: &mut u32) -> Vec<Request> {
     // Deleting a missing table would fail. The table is therefore created first.
     let mut out = vec![
         wire::table(wire::NEWTABLE, table),
@@ -17,7 +17,7 @@ pub(super) fn replace(table: TableId<'_>, wanted: &Ruleset) -> Vec<Request> {
         wire::table(wire::NEWTABLE, table),
     ];
 
-    fill(table, &Ruleset::default(), wanted, &mut out);
+    fill(table, &Ruleset::default(), wanted, next_set, &mut out);
     out
 }
 
@@ -30,13 +30,12 @@ pub(super) fn difference(
     table: TableId<'_>,
     have: &Ruleset,
     wanted: &Ruleset,
+    next_set: &mut u32,
 ) -> Option<Vec<Request>> {
-    let moved = wanted.chains.iter().any(|(name, chain)| {
-        have.chains
-            .get(name)
-            .is_some_and(|old| old.base != chain.base)
-    });
-
+    let moved = have
+        .chains
+        .diff(&wanted.chains)
+        .any(|change| matches!(change, DiffItem::Update { old, new } if old.1.base != new.1.base));
     let retyped = wanted.sets.iter().any(|(name, set)| {
         have.sets
             .get(name)
@@ -48,18 +47,35 @@ pub(super) fn difference(
     }
 
     let mut out = Vec::new();
-    fill(table, have, wanted, &mut out);
+    fill(table, have, wanted, next_set, &mut out);
     Some(out)
 }
 
-fn fill(table: TableId<'_>, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Request>) {
-    let mut next_set = 1;
-    for (name, chain) in wanted
-        .chains
-        .iter()
-        .filter(|(name, _)| !have.chains.contains_key(*name))
-    {
-        out.push(wire::new_chain(table, name, chain));
+fn fill(
+    table: TableId<'_>,
+    have: &Ruleset,
+    wanted: &Ruleset,
+    next_set: &mut u32,
+    out: &mut Vec<Request>,
+) {
+    let mut flushed = Vec::new();
+    let mut filled = Vec::new();
+    let mut deleted = Vec::new();
+    for change in have.chains.diff(&wanted.chains) {
+        match change {
+            DiffItem::Add(name, chain) => {
+                out.push(wire::new_chain(table, name, chain));
+                filled.push((name, chain));
+            }
+            DiffItem::Update { old, new } => {
+                flushed.push(old);
+                filled.push(new);
+            }
+            DiffItem::Remove(name, chain) => {
+                flushed.push((name, chain));
+                deleted.push(name);
+            }
+        }
     }
 
     for (name, set) in wanted
@@ -67,20 +83,16 @@ fn fill(table: TableId<'_>, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Requ
         .iter()
         .filter(|(name, _)| !have.sets.contains_key(*name))
     {
-        out.push(wire::new_set(table, name, set, next_set));
-        next_set += 1;
+        out.push(wire::new_set(table, name, set, *next_set));
+        *next_set = next_set.wrapping_add(1);
     }
 
-    for (name, old) in &have.chains {
-        if !old.rules.is_empty()
-            && wanted
-                .chains
-                .get(name)
-                .is_none_or(|new| changed_chain(old, new))
-        {
-            out.push(wire::flush_chain(table, name));
-        }
-    }
+    flushed.retain(|(_, old)| !old.rules.is_empty());
+    out.extend(
+        flushed
+            .iter()
+            .map(|(name, _)| wire::flush_chain(table, name)),
+    );
 
     for (name, old) in &have.sets {
         match wanted.sets.get(name) {
@@ -93,15 +105,9 @@ fn fill(table: TableId<'_>, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Requ
         add_elements(table, name, have.sets.get(name), new, out);
     }
 
-    for (name, new) in &wanted.chains {
-        if have
-            .chains
-            .get(name)
-            .is_none_or(|old| changed_chain(old, new))
-        {
-            for rule in &new.rules {
-                wire::new_rule(table, name, rule, &mut next_set, out);
-            }
+    for (name, chain) in filled {
+        for rule in &chain.rules {
+            wire::new_rule(table, name, rule, next_set, out);
         }
     }
 
@@ -113,17 +119,7 @@ fn fill(table: TableId<'_>, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Requ
         out.push(wire::delete_set(table, name));
     }
 
-    for name in have
-        .chains
-        .keys()
-        .filter(|name| !wanted.chains.contains_key(*name))
-    {
-        out.push(wire::delete_chain(table, name));
-    }
-}
-
-fn changed_chain(old: &Arc<Chain>, new: &Arc<Chain>) -> bool {
-    !Arc::ptr_eq(old, new) && old.rules != new.rules
+    out.extend(deleted.iter().map(|name| wire::delete_chain(table, name)));
 }
 
 fn remove_elements(

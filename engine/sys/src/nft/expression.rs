@@ -59,6 +59,8 @@ pub(super) enum Expression {
     Translate {
         port_register: Option<u32>,
     },
+    /// Makes register 1 the source address.
+    TranslateSource,
     Masquerade,
     Number {
         modulus: u32,
@@ -290,6 +292,20 @@ fn vni(vni: u32, equal: bool, out: &mut Vec<Expression>) {
     });
 }
 
+/// The frame follows the headers of UDP and VXLAN, and begins with its two MAC addresses.
+fn frame_source(end: [u8; 4], out: &mut Vec<Expression>) {
+    out.push(Expression::Payload {
+        base: TRANSPORT,
+        offset: 24,
+        length: 4,
+        register: 1,
+    });
+    out.push(Expression::Compare {
+        equal: true,
+        data: end.to_vec(),
+    });
+}
+
 fn protocol(number: u8, out: &mut Vec<Expression>) {
     out.push(Expression::Meta {
         key: META_L4PROTO,
@@ -337,6 +353,7 @@ impl Match {
             Self::NotOutputGroup(number) => group(META_OIFGROUP, *number, false, out),
             Self::Vni(number) => vni(*number, true, out),
             Self::NotVni(number) => vni(*number, false, out),
+            Self::FrameSource(end) => frame_source(*end, out),
             Self::OneOf(count) => {
                 out.push(Expression::Number { modulus: *count });
                 out.push(Expression::Compare {
@@ -443,6 +460,13 @@ impl Action {
                 });
 
                 translate(*port, out);
+            }
+            Self::SendFrom(addr) => {
+                let data = octets(*addr);
+                out.extend([
+                    Expression::Data { register: 1, data },
+                    Expression::TranslateSource,
+                ]);
             }
             Self::Masquerade => out.push(Expression::Masquerade),
             Self::MarkConnection(fields, map) => {

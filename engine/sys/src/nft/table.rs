@@ -39,6 +39,8 @@ pub struct Table {
     fingerprint: Option<u64>,
     /// Number of transactions that this handle has executed. It wraps around.
     own_transactions: u32,
+    /// Number of the next new set, which also names an anonymous map.
+    next_set: u32,
     /// Rules in the chains of other programs, as last written; `None` if they are not known.
     pub(super) accepted: Option<Accepted>,
     /// See [`super::foreign::opened_chains`].
@@ -59,6 +61,7 @@ impl Table {
             generation: 0,
             fingerprint: None,
             own_transactions: 0,
+            next_set: 1,
             accepted: None,
             opened: BTreeSet::new(),
             user_chain: BTreeMap::new(),
@@ -136,8 +139,9 @@ impl Table {
             if let Some(wanted) = wanted.iter().find(is_meant) {
                 let changes = have
                     .filter(|_| !force)
-                    .and_then(|have| difference(table, have, wanted));
-                messages.extend(changes.unwrap_or_else(|| replace(table, wanted)));
+                    .and_then(|have| difference(table, have, wanted, &mut self.next_set));
+                messages
+                    .extend(changes.unwrap_or_else(|| replace(table, wanted, &mut self.next_set)));
                 continue;
             }
 

@@ -231,6 +231,7 @@ impl Display for In<'_, Match> {
             Match::NotOutputGroup(group) => write!(f, "oifgroup != {group}"),
             Match::Vni(vni) => write!(f, "@th,96,24 {vni:#x}"),
             Match::NotVni(vni) => write!(f, "@th,96,24 != {vni:#x}"),
+            Match::FrameSource(end) => write!(f, "@th,192,32 {:#x}", u32::from_be_bytes(*end)),
             Match::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
         }
     }
@@ -266,6 +267,7 @@ impl Display for In<'_, Action> {
                 port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }
             Action::Masquerade => f.write_str("masquerade"),
+            Action::SendFrom(addr) => write!(f, "snat to {addr}"),
             Action::MarkConnection(key, map) => {
                 write!(f, "ct mark set {} map @{map}", fields(version, key))
             }

@@ -285,7 +285,7 @@ pub(super) fn new_rule(
         {
             own_map(table, addrs, *next_set, out);
             own.push(*next_set);
-            *next_set += 1;
+            *next_set = next_set.wrapping_add(1);
         }
     }
 
@@ -317,9 +317,14 @@ pub(super) fn new_rule(
     out.push(request);
 }
 
+/// The kernel would choose a name itself, but parses the names of all other sets for that.
+fn own_name(id: u32) -> String {
+    format!("__map{id}")
+}
+
 fn own_map(table: TableId<'_>, addrs: &[IpAddr], id: u32, out: &mut Vec<Request>) {
     let mut request = table.message(NEWSET, NLM_F_CREATE, "create an anonymous map".to_owned());
-    request.put_str(2, "__map%d");
+    request.put_str(2, &own_name(id));
     request.put_be32(3, SET_ANONYMOUS | SET_CONSTANT | SET_MAP);
     request.put_be32(4, TYPE_INTEGER);
     request.put_be32(5, 4);
@@ -343,7 +348,7 @@ fn own_map(table: TableId<'_>, addrs: &[IpAddr], id: u32, out: &mut Vec<Request>
     for part in numbered.chunks(ELEMENTS_PER_MESSAGE) {
         let mut request =
             table.message(NEWSETELEM, NLM_F_CREATE, "fill an anonymous map".to_owned());
-        request.put_str(2, "__map%d");
+        request.put_str(2, &own_name(id));
         request.put_be32(4, id);
         request.put_nest(3, |list| {
             for (number, addr) in part {
@@ -369,7 +374,7 @@ impl Expression {
             Self::Compare { .. } => "cmp",
             Self::Lookup { .. } => "lookup",
             Self::Data { .. } | Self::Verdict(_) => "immediate",
-            Self::Translate { .. } => "nat",
+            Self::Translate { .. } | Self::TranslateSource => "nat",
             Self::Masquerade => "masq",
             Self::Number { .. } => "numgen",
             Self::Reject { .. } => "reject",
@@ -436,6 +441,9 @@ impl Expression {
                     attrs.put_be32(6, *register);
                 }
             }
+            Self::TranslateSource => {
+                numbers(&[(1, 0), (2, version.family().into()), (3, 1), (4, 1)])
+            }
             Self::Masquerade => {}
             Self::Number { modulus } => numbers(&[(1, 1), (2, *modulus), (3, 0), (4, 0)]),
             Self::Reject { reset } => {
@@ -457,7 +465,7 @@ fn encode_lookup(
     match set {
         SetName::Named(name) => attrs.put_str(1, name),
         SetName::Own(_) => {
-            attrs.put_str(1, "__map%d");
+            attrs.put_str(1, &own_name(own.unwrap_or_default()));
             attrs.put_be32(4, own.unwrap_or_default());
         }
     }

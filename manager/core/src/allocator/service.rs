@@ -6,7 +6,8 @@ use shoal_proto::id::{NetworkId, ServiceId};
 use shoal_proto::object::{Endpoint, Network, Service, VirtualIp};
 use shoal_proto::spec::{EndpointMode, PortConfig, Protocol, PublishMode};
 
-use super::{former_networks, free_address, is_managed, uses_ingress};
+use super::task::{NO_INGRESS, Obstacle};
+use super::{allocate_address, former_networks, free_address, grown, is_managed, uses_ingress};
 use crate::change::ServicePatch;
 use crate::draft::Draft;
 use crate::hosts::cluster_ports;
@@ -49,13 +50,10 @@ pub(crate) fn allocate_service(draft: &mut Draft<'_>, id: ServiceId) {
             continue;
         }
 
-        let Some(network) = draft.store.network(network) else {
-            continue;
-        };
-        match free_address(draft.base(), &draft.store, network) {
+        match allocate_address(draft, network) {
             Ok(addr) => endpoint.virtual_ips.push(VirtualIp {
-                network: network.id,
-                addr,
+                network,
+                addr: addr.addr(),
             }),
             Err(reason) => reasons.push(reason),
         }
@@ -78,34 +76,31 @@ pub(crate) fn allocate_service(draft: &mut Draft<'_>, id: ServiceId) {
 
 /// Returns why the tasks of the service cannot get their addresses yet; `None` if the endpoint of
 /// the service is complete.
-pub(crate) fn incomplete_reason(store: &Store, service: &Service) -> Option<String> {
+pub(super) fn obstacle(store: &Store, service: &Service) -> Option<Obstacle> {
     if service.spec.endpoint.ports.len() != service.endpoint.ports.len() {
-        return Some(no_port_left());
-    }
-    if uses_ingress(&service.spec.endpoint.ports) && usable_ingress(store).is_none() {
-        return Some("service needs ingress network, but no ingress network is present".to_owned());
+        return Some(no_port_left().into());
     }
 
-    let missing = wanted_networks(store, service)
-        .into_iter()
-        .find(|network| {
-            service
-                .endpoint
-                .virtual_ips
-                .iter()
-                .all(|vip| vip.network != *network)
-        })?;
-    let network = store.network(missing)?;
-    Some(
-        free_address(store, store, network)
-            .err()
-            .unwrap_or_else(|| {
-                format!(
-                    "service {} waits for its virtual IP address on network {}",
-                    service.spec.name, network.spec.name
-                )
-            }),
-    )
+    if uses_ingress(&service.spec.endpoint.ports) && usable_ingress(store).is_none() {
+        return Some(NO_INGRESS.to_owned().into());
+    }
+
+    let virtual_ips = &service.endpoint.virtual_ips;
+    let is_missing = |id: &NetworkId| virtual_ips.iter().all(|vip| vip.network != *id);
+    let network = store.network(
+        wanted_networks(store, service)
+            .into_iter()
+            .find(is_missing)?,
+    )?;
+    if free_address(store, store, network).is_none()
+        && let Err(reason) = grown(store, network)
+    {
+        let full = Some(network.id);
+        return Some(Obstacle { reason, full });
+    }
+
+    let (service, network) = (&service.spec.name, &network.spec.name);
+    Some(format!("service {service} waits for its virtual IP address on network {network}").into())
 }
 
 fn usable_ingress(store: &Store) -> Option<&std::sync::Arc<Network>> {

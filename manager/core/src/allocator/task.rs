@@ -3,65 +3,121 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::cause::Cause;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::object::{Network, NetworkAttachment, Service, Task, TaskStatus};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{NetworkAttachment, Service, Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
 
-use super::{free_address, incomplete_reason, is_managed, uses_ingress};
+use super::{Reclaim, allocate_address, is_managed, service, uses_ingress};
 use crate::change::TaskPatch;
 use crate::draft::Draft;
+use crate::store::Store;
 
-/// Allocates addresses for the new tasks of a service, as far as addresses are available.
-pub(crate) fn allocate_tasks(draft: &mut Draft<'_>, service: ServiceId) {
-    let tasks: Vec<TaskId> = draft.store.tasks_unallocated_of(service).collect();
-    let mut incomplete = None;
-    let mut refused = false;
+pub(super) const NO_INGRESS: &str =
+    "service needs ingress network, but no ingress network is present";
 
-    // Networks without a free address, each with the reason. No address becomes free during this
-    // pass, so these networks are not searched again.
-    let mut full: BTreeMap<NetworkId, String> = BTreeMap::new();
-    for id in tasks {
-        let Some(task) = draft.store.task(id).cloned() else {
+/// The reason why a task gets no addresses.
+#[derive(Debug, Clone)]
+pub(super) struct Obstacle {
+    pub reason: String,
+    /// The network without a free address; `None` if something else is missing.
+    pub full: Option<NetworkId>,
+}
+
+impl From<String> for Obstacle {
+    fn from(reason: String) -> Self {
+        Self { reason, full: None }
+    }
+}
+
+/// A network without a free address. No address becomes free during a pass, so it is searched only once.
+struct Full {
+    reason: String,
+    /// `None` if an address is about to be released.
+    cause: Option<Cause>,
+}
+
+struct FullNetworks {
+    known: BTreeMap<NetworkId, Full>,
+    reclaim: Reclaim,
+}
+
+/// Allocates addresses for the new tasks of these services, as far as addresses are available.
+pub(crate) fn allocate_tasks(draft: &mut Draft<'_>, services: &[ServiceId], reclaim: Reclaim) {
+    let mut full = FullNetworks {
+        known: BTreeMap::new(),
+        reclaim,
+    };
+    let mut later = Vec::new();
+    for service in services {
+        let tasks = draft.store.tasks_unallocated_of(*service);
+        let (spare, needed): (Vec<_>, Vec<_>) = tasks.partition(|id| is_spare(&draft.store, *id));
+        allocate_group(draft, *service, needed, &mut full);
+        later.push((*service, spare));
+    }
+
+    for (service, spare) in later {
+        allocate_group(draft, service, spare, &mut full);
+    }
+}
+
+/// Returns whether a task replaces one on standby. It comes last, because it may find no node, and would then sit on
+/// an address that was taken back for another slot.
+fn is_spare(store: &Store, id: TaskId) -> bool {
+    let task = store
+        .task(id)
+        .filter(|task| task.desired_state == TaskState::Ready && task.node_id.is_none());
+    task.is_some_and(|task| {
+        store
+            .tasks_of_slot(task.service_id, task.slot)
+            .any(|old| old.is_on_standby)
+    })
+}
+
+fn allocate_group(
+    draft: &mut Draft<'_>,
+    id: ServiceId,
+    tasks: Vec<TaskId>,
+    full: &mut FullNetworks,
+) {
+    let known = draft.store.service(id).filter(|_| !tasks.is_empty());
+    let of_service = known.and_then(|known| service::obstacle(&draft.store, known));
+    let mut has_refused = false;
+    for task in tasks {
+        let Some(task) = draft.store.task(task).cloned() else {
             continue;
         };
-        let reason = incomplete.get_or_insert_with(|| {
-            draft
-                .store
-                .service(service)
-                .and_then(|known| incomplete_reason(&draft.store, known))
-        });
-        let allocated = match reason {
-            Some(reason) => Err(reason.clone()),
-            None => allocate(draft, &task, &mut full),
-        };
-        match allocated {
-            Ok(networks) => {
-                let status = TaskStatus {
-                    state: TaskState::Pending,
-                    timestamp: draft.now,
-                    message: waiting_message(&task),
-                    ..TaskStatus::default()
-                };
-                let networks = (networks != task.networks).then_some(networks);
-                draft.patch_task(
-                    id,
-                    TaskPatch {
-                        status: Some(status),
-                        networks,
-                        ..TaskPatch::default()
-                    },
-                );
-            }
-            Err(reason) => {
-                if !refused {
-                    draft.wait(Some(service), Some(id), reason.clone());
-                }
 
-                refused = true;
-                refuse(draft, &task, &reason);
+        match of_service
+            .clone()
+            .map_or_else(|| allocate(draft, &task, full), Err)
+        {
+            Ok(networks) => accept(draft, &task, networks),
+            Err(obstacle) => {
+                if !std::mem::replace(&mut has_refused, true) {
+                    draft.wait(Some(id), Some(task.id), obstacle.reason.clone());
+                }
+                refuse(draft, &task, obstacle, full);
             }
         }
     }
+}
+
+fn accept(draft: &mut Draft<'_>, task: &Task, networks: Vec<NetworkAttachment>) {
+    let status = TaskStatus {
+        state: TaskState::Pending,
+        timestamp: draft.now,
+        message: waiting_message(task),
+        ..TaskStatus::default()
+    };
+    let patch = TaskPatch {
+        status: Some(status),
+        networks: (networks != task.networks).then_some(networks),
+        ..TaskPatch::default()
+    };
+    draft.patch_task(task.id, patch);
 }
 
 /// Status message of a task that waits for the scheduler.
@@ -94,69 +150,98 @@ fn waiting_message(task: &Task) -> String {
     }
 }
 
-fn refuse(draft: &mut Draft<'_>, task: &Task, reason: &str) {
-    if task.status.error != reason {
+fn refuse(draft: &mut Draft<'_>, task: &Task, obstacle: Obstacle, full: &mut FullNetworks) {
+    let Obstacle {
+        reason,
+        full: network,
+    } = obstacle;
+    let cause = network.and_then(|id| {
+        let relieve = || Full {
+            reason: reason.clone(),
+            cause: relieve(draft, id, full.reclaim),
+        };
+        full.known.entry(id).or_insert_with(relieve).cause
+    });
+
+    if task.status.error != reason || task.status.cause != cause {
         let status = TaskStatus {
             timestamp: draft.now,
-            error: reason.to_owned(),
+            error: reason,
+            cause,
+            cause_since: cause.map_or(Timestamp::ZERO, |_| draft.now),
             ..task.status.clone()
         };
         draft.set_status(task.id, status);
     }
 }
 
-fn allocate(
-    draft: &Draft<'_>,
-    task: &Task,
-    full: &mut BTreeMap<NetworkId, String>,
-) -> Result<Vec<NetworkAttachment>, String> {
+/// Takes addresses of a full network back from lost nodes. Returns the cause for waiting tasks, unless an address is
+/// about to be released.
+fn relieve(draft: &mut Draft<'_>, id: NetworkId, reclaim: Reclaim) -> Option<Cause> {
+    if !draft.store.allows(Feature::Growth) || reclaim(draft, id) {
+        return None;
+    }
+
     let store = &draft.store;
-    let mut attachments = Vec::new();
+    let used = |store: &Store| store.addresses(id).map(|space| space.used());
+    let is_stopping = |task: &Arc<Task>| {
+        let node = task.node_id.and_then(|node| store.node(node));
+        task.desired_state > TaskState::Running
+            && node.is_none_or(|node| node.status.is_responsive())
+    };
+    let has_relief =
+        used(store) < used(draft.base()) || store.tasks_on_network(id).any(is_stopping);
+    (!has_relief).then_some(Cause::NoAddress)
+}
+
+fn allocate(
+    draft: &mut Draft<'_>,
+    task: &Task,
+    full: &FullNetworks,
+) -> Result<Vec<NetworkAttachment>, Obstacle> {
+    let store = &draft.store;
     let service = store
         .service(task.service_id)
         .filter(|service| service.spec_version == task.spec_version);
-    if uses_ingress(&task.ports)
-        || service.is_some_and(|service| uses_ingress(&service.spec.endpoint.ports))
-    {
+    let is_on_mesh = uses_ingress(&task.ports)
+        || service.is_some_and(|service| uses_ingress(&service.spec.endpoint.ports));
+
+    let mut attachments = Vec::new();
+    if is_on_mesh {
         let ingress = store
             .ingress_network()
             .filter(|network| !network.pending_delete);
-        let ingress =
-            ingress.ok_or("service needs ingress network, but no ingress network is present")?;
+        let ingress = ingress.ok_or_else(|| NO_INGRESS.to_owned())?.id;
         attachments.push(attach(draft, ingress, Vec::new(), full)?);
     }
-
     for wanted in &task.spec.networks {
-        let network = store
-            .network(wanted.target)
-            .ok_or_else(|| format!("network {} not found", wanted.target))?;
-        attachments.push(attach(draft, network, wanted.aliases.clone(), full)?);
+        attachments.push(attach(draft, wanted.target, wanted.aliases.clone(), full)?);
     }
-
     Ok(attachments)
 }
 
 fn attach(
-    draft: &Draft<'_>,
-    network: &Arc<Network>,
+    draft: &mut Draft<'_>,
+    id: NetworkId,
     aliases: Vec<String>,
-    full: &mut BTreeMap<NetworkId, String>,
-) -> Result<NetworkAttachment, String> {
-    let mut attachment = NetworkAttachment {
-        network: network.id,
-        addr: None,
-        aliases,
-    };
-    if !is_managed(network) {
-        return Ok(attachment);
-    }
-    if let Some(reason) = full.get(&network.id) {
-        return Err(reason.clone());
-    }
+    full: &FullNetworks,
+) -> Result<NetworkAttachment, Obstacle> {
+    let network = draft
+        .store
+        .network(id)
+        .ok_or_else(|| format!("network {id} not found"))?;
+    let addr = is_managed(network).then(|| match full.known.get(&id) {
+        Some(known) => Err(known.reason.clone()),
+        None => allocate_address(draft, id),
+    });
 
-    let addr = free_address(draft.base(), &draft.store, network).inspect_err(|reason| {
-        full.insert(network.id, reason.clone());
+    let addr = addr.transpose().map_err(|reason| Obstacle {
+        reason,
+        full: Some(id),
     })?;
-    attachment.addr = network.subnets().and_then(|all| all.with_prefix(addr));
-    Ok(attachment)
+    Ok(NetworkAttachment {
+        network: id,
+        addr,
+        aliases,
+    })
 }

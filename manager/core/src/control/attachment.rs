@@ -21,7 +21,7 @@ use shoal_proto::object::{Attachment, Network};
 use shoal_proto::subnets::Subnets;
 
 use super::{Planned, Reply, one};
-use crate::allocator::{free_address, list_subnets};
+use crate::allocator::{free_address, grown, list_subnets};
 use crate::change::{Change, ObjectKey};
 use crate::store::Store;
 
@@ -50,6 +50,19 @@ pub(super) fn attach(
     }
 
     let known = store.attachment_of(node, network.id, &spec.container_id);
+    let needs_any = known.is_none() && spec.addr.is_none() && spec.ipv6_addr.is_none();
+    let is_full = network.subnets().is_some() && free_address(store, store, network).is_none();
+    let larger = (needs_any && is_full).then(|| grown(store, network));
+    let larger = larger.transpose().map_err(Failure::conflict)?;
+    let mut scratch = store.clone();
+    if let Some(larger) = &larger {
+        // The addresses that a subnet reserves appear in the store with the subnet.
+        let applied =
+            scratch.apply_scratch(larger.meta.updated_at, &Change::update(larger.clone()));
+        applied.map_err(|error| Failure::internal(&error))?;
+    }
+
+    let network = larger.as_ref().unwrap_or(network);
     let attachment = Attachment {
         id: known.map_or_else(|| AttachmentId::generate(ids), |known| known.id),
         meta: known.map(|known| known.meta).unwrap_or_default(),
@@ -58,7 +71,12 @@ pub(super) fn attach(
         container_id: spec.container_id.clone(),
         name: spec.name.clone(),
         aliases: spec.aliases.clone(),
-        addr: address(store, network, spec, known.map(|known| known.addr.addr()))?,
+        addr: address(
+            &scratch,
+            network,
+            spec,
+            known.map(|known| known.addr.addr()),
+        )?,
     };
     let reply = Reply::Attachment(attachment.id);
     Ok(match known {
@@ -67,7 +85,11 @@ pub(super) fn attach(
             reply,
         },
         Some(_) => one(Change::update(attachment), reply),
-        None => one(Change::create(attachment), reply),
+        None => {
+            let changes = larger.map(Change::update).into_iter();
+            let changes = changes.chain([Change::create(attachment)]).collect();
+            Planned { changes, reply }
+        }
     })
 }
 
@@ -178,7 +200,8 @@ fn address(
         (None, Some(now)) => now,
         (None, None) => match spec.last_addr.filter(|last| is_free(*last)) {
             Some(last) => last,
-            None => free_address(store, store, network).map_err(Failure::conflict)?,
+            None => free_address(store, store, network)
+                .ok_or_else(|| Failure::conflict(format!("network {name} has no free address")))?,
         },
     };
     subnets.with_prefix(addr).ok_or_else(|| {

@@ -7,7 +7,7 @@ use shoal_proto::object::{Config, Network, Secret, Service};
 use shoal_proto::spec::{AddressPools, ConfigSpec, IpamConfig, Labels, NetworkSpec, SecretSpec};
 
 use super::{Planned, Reply, check_version, name_conflict, one};
-use crate::allocator::mesh_subnet;
+use crate::allocator::{mesh_subnet, with_subnet};
 use crate::change::{Change, ObjectKey};
 use crate::store::Store;
 use crate::validate;
@@ -84,6 +84,29 @@ pub(super) fn new_network(
         spec,
         ..Network::default()
     })
+}
+
+/// Subnets that the network has already are skipped, so that a request can be repeated.
+pub(super) fn add_subnets(
+    store: &Store,
+    id: NetworkId,
+    subnets: &[Ipv4Net],
+) -> Result<Planned, Failure> {
+    store.require(shoal_proto::level::Feature::Growth, "a further subnet")?;
+    let network = store.network(id).filter(|network| !network.pending_delete);
+    let network = network.ok_or_else(|| Failure::not_found(format!("network {id} not found")))?;
+
+    let mut network = Network::clone(network);
+    for subnet in subnets.iter().map(Ipv4Net::trunc) {
+        if !network
+            .subnets()
+            .is_some_and(|all| all.ipv4().any(|own| own.subnet == subnet))
+        {
+            validate::added_subnet(&network, subnet, store)?;
+            network = with_subnet(&network, subnet);
+        }
+    }
+    Ok(one(Change::update(network), Reply::Network(id)))
 }
 
 pub(super) fn remove_network(store: &Store, id: NetworkId) -> Result<Planned, Failure> {

@@ -2,9 +2,9 @@
 //!
 //! ## Design notes
 //! A changed endpoint of a network goes to every node on the network. So it is encoded once, and the
-//! messages contain the same bytes. They have two forms: [`Message::pack`] is short, see
-//! [`shoal_proto::packed`]. Agents of release 485eb5d need [`Message::encode`], which joins the parts to the
-//! encoding of one [`AssignmentSet`], in the format of `shoal_proto::codec` (MessagePack).
+//! messages contain the same bytes. Agents get [`Message::compact`]. Those of the releases 0.2 and 0.3 need
+//! [`Message::pack`], and those of release 485eb5d [`Message::encode`], which joins the parts to the encoding of one
+//! [`AssignmentSet`], in the format of `shoal_proto::codec` (MessagePack).
 
 use std::sync::{Arc, OnceLock};
 
@@ -23,17 +23,24 @@ pub(super) struct Shared {
     put: Vec<Arc<AssignmentItem>>,
     /// Keys of the items to delete.
     remove: Vec<AssignmentKey>,
-    /// The short form, as soon as a message needs it.
+    /// The compact form. It depends on the parts before it, so it cannot wait for a message.
+    compact: Part,
+    /// The packed form, as soon as a message needs it.
     packed: OnceLock<Part>,
     /// The encoded items and the encoded keys, as soon as a message needs them.
     encoded: OnceLock<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Shared {
-    pub(super) fn new(put: Vec<Arc<AssignmentItem>>, remove: Vec<AssignmentKey>) -> Self {
+    pub(super) fn new(
+        put: Vec<Arc<AssignmentItem>>,
+        remove: Vec<AssignmentKey>,
+        compact: Part,
+    ) -> Self {
         Self {
             put,
             remove,
+            compact,
             ..Self::default()
         }
     }
@@ -120,11 +127,18 @@ impl Message {
         set
     }
 
-    /// Returns the short form of the message.
+    pub fn compact(&self) -> PackedAssignments {
+        self.with_parts(|part| part.compact.clone())
+    }
+
     pub fn pack(&self) -> PackedAssignments {
+        self.with_parts(Shared::packed)
+    }
+
+    fn with_parts(&self, form: impl Fn(&Shared) -> Part) -> PackedAssignments {
         PackedAssignments {
             own: codec::encode(&Sparse(&self.with_tasks())).into(),
-            parts: self.shared.iter().map(|part| part.packed()).collect(),
+            parts: self.shared.iter().map(|part| form(part)).collect(),
         }
     }
 
@@ -211,7 +225,7 @@ mod tests {
 
             let half = items.len() / 2;
             let put = items[..half].iter().cloned().map(Arc::new).collect();
-            let shared = Shared::new(put, keys[..half].to_vec());
+            let shared = Shared::new(put, keys[..half].to_vec(), Part::new());
             let message = Message {
                 tasks: Vec::new(),
                 own: AssignmentSet {

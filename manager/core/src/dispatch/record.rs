@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use shoal_proto::assignment::{
-    AssignmentItem, EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
+    AssignmentItem, EndpointOwner, EndpointRecord, FormerOwner, NetworkRecord, PublishedRecord,
+    ServiceRecord,
 };
 use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Attachment, Node, NodeState, Service, Task};
+use shoal_proto::object::{Attachment, Network, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template::Values;
@@ -126,7 +127,30 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
         ingress: spec.ingress,
         attachable: spec.attachable,
         node_address: own_address.filter(|_| spec.ingress),
+        former_owners: former_owners(store, network),
     }))
+}
+
+fn former_owners(store: &Store, network: &Network) -> Vec<FormerOwner> {
+    let mut owners = Vec::new();
+    for (node, addresses) in network.allocation.iter().flat_map(|one| &one.reclaimed) {
+        let sender = store
+            .node(*node)
+            .and_then(|node| match tunnel_of(store, network.id) {
+                Some(_) => node.tunnel.map(|end| end.address.into()),
+                None => data_address(node),
+            });
+        let owner = |(task, addr): &(shoal_proto::id::TaskId, Ipv4Addr)| {
+            Some(FormerOwner {
+                task: *task,
+                addr: *addr,
+                node: *node,
+                sender: sender?,
+            })
+        };
+        owners.extend(addresses.iter().filter_map(owner));
+    }
+    owners
 }
 
 /// Returns the records of a network that are equal for all nodes.
@@ -201,6 +225,11 @@ pub(super) fn task_endpoint(
         .addr?
         .addr();
     let store = backends.store;
+    // A task only answers on the routing mesh, so no node needs it there before it gets traffic.
+    if task.status.state < TaskState::Running && store.network(network)?.spec.ingress {
+        return None;
+    }
+
     let id = task.node_id?;
     let node = store.node(id);
     let is_given_up = task.desired_state > TaskState::Running;
@@ -212,15 +241,23 @@ pub(super) fn task_endpoint(
     // The task's own names stay, because no other task could answer for them.
     let is_avoided = node.is_some_and(|node| node.status.is_suspect())
         && backends.has_responsive(task.service_id, network);
-    // The short id is the default host name of a container, and programs pass their host name to
-    // others as an address. So other containers must be able to resolve it.
-    let container = task.status.container.as_ref().filter(|_| serving);
-    let short_id = container.and_then(|container| container.container_id.get(..SHORT_ID));
-    // The members of a database look for each other before they are healthy.
+    // Programs pass their host name to others as an address, and the members of a database do so before they are
+    // healthy. The short id is the default host name.
     let is_started = is_wanted && task.status.state >= TaskState::Starting;
+    let container = task.status.container.as_ref().filter(|_| is_started);
+    let short_id = container.and_then(|container| container.container_id.get(..SHORT_ID));
     let hostname = node
         .filter(|_| is_started)
         .and_then(|node| hostname(task, node));
+    // Nodes of release 485eb5d add the task's address to the virtual address under the name of its service.
+    let hostname = hostname.filter(|name| {
+        !is_name_of_service(task, name) || !backends.has_responsive(task.service_id, network)
+    });
+    let service = store.service(task.service_id);
+    let listed_early = is_started
+        && !is_avoided
+        && task.status.state == TaskState::Starting
+        && service.is_some_and(|service| service.spec.lists_starting_tasks);
     Some(AssignmentItem::Endpoint(EndpointRecord {
         network,
         owner: EndpointOwner::Task(task.id),
@@ -236,6 +273,7 @@ pub(super) fn task_endpoint(
             .chain(hostname)
             .collect(),
         serving: serving && !is_avoided && !has_exited(task),
+        listed_early,
         lost: is_given_up && !is_up && !is_last_resort,
         former_ports: former_ports(store, task, network),
     }))
@@ -282,11 +320,13 @@ fn hostname(task: &Task, node: &Node) -> Option<String> {
     };
     let name = values.expand(&task.spec.container.hostname).ok()?;
 
-    // Nodes of release 485eb5d would add the task's address to the virtual address under such a name.
+    (1..=LONGEST_HOSTNAME).contains(&name.len()).then_some(name)
+}
+
+fn is_name_of_service(task: &Task, name: &str) -> bool {
     let aliases = task.spec.networks.iter().flat_map(|one| &one.aliases);
-    let mut of_service = aliases.map(String::as_str).chain([&*task.service_name]);
-    let is_free = !of_service.any(|taken| taken.eq_ignore_ascii_case(&name));
-    (is_free && (1..=LONGEST_HOSTNAME).contains(&name.len())).then_some(name)
+    let mut names = aliases.map(String::as_str).chain([&*task.service_name]);
+    names.any(|taken| taken.eq_ignore_ascii_case(name))
 }
 
 pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> AssignmentItem {
@@ -307,6 +347,7 @@ pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> Ass
         name: attachment.name.clone(),
         aliases,
         serving: false,
+        listed_early: false,
         lost: false,
         former_ports: Vec::new(),
     })
@@ -325,19 +366,11 @@ pub(super) fn node_endpoint(
         return None;
     }
 
+    let owner = EndpointOwner::Node(node.id);
     Some(AssignmentItem::Endpoint(EndpointRecord {
-        network,
-        owner: EndpointOwner::Node(node.id),
-        addr: node.ingress_address?,
-        node: node.id,
         node_addr: data_address(node),
         answers_probes: answers_probes(node),
-        service: None,
-        name: String::new(),
-        aliases: Vec::new(),
-        serving: false,
-        lost: false,
-        former_ports: Vec::new(),
+        ..EndpointRecord::new(network, owner, node.ingress_address?, node.id)
     }))
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
+use shoal_proto::compact::Reader;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::spec::{
@@ -14,24 +15,41 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use super::{Hub, full};
+use super::{Hub, Message, full};
 use crate::testing::{World, global, image, on, overlay, port, replicated, with_task};
 
 /// A cluster with a hub and a session for each node.
 struct Sessions {
     world: World,
     hub: Hub,
+    readers: BTreeMap<NodeId, Reader>,
+}
+
+/// Returns a message as agents decode it. Checks that the compact form has the same meaning.
+fn read(reader: &mut Reader, message: &Message) -> AssignmentSet {
+    let mut sets = [reader.read(&message.compact()).unwrap(), message.decoded()];
+    for set in &mut sets {
+        set.put.sort_by_key(AssignmentItem::key);
+        set.remove.sort_unstable();
+    }
+    assert_eq!(sets[0], sets[1]);
+    message.decoded()
 }
 
 impl Sessions {
     fn of(world: World) -> Self {
         let mut hub = Hub::new(world.store.clone());
+        let mut readers = BTreeMap::new();
         for node in world.store.nodes() {
-            let set = hub.attach(node.id).decoded();
+            let set = read(readers.entry(node.id).or_default(), &hub.attach(node.id));
             assert_eq!((set.complete, set.sequence), (true, 1));
         }
 
-        Self { world, hub }
+        Self {
+            world,
+            hub,
+            readers,
+        }
     }
 
     /// Returns the messages to each node since the last call.
@@ -39,7 +57,12 @@ impl Sessions {
         self.hub
             .advance(&self.world.store)
             .into_iter()
-            .map(|(node, message)| (node.bits(), message.decoded()))
+            .map(|(node, message)| {
+                (
+                    node.bits(),
+                    read(self.readers.entry(node).or_default(), &message),
+                )
+            })
             .collect()
     }
 }
@@ -425,9 +448,9 @@ fn an_old_task_keeps_its_target_port() {
         .update(web, |spec| spec.endpoint.ports[0].target = 81);
     sessions.world.settle();
     let told = endpoints(&sessions.told()[&2]);
-    let mut ports = Vec::from_iter(told.into_iter().map(|one| (one.serving, one.former_ports)));
-    ports.sort_by_key(|(serving, _)| *serving);
-    assert_eq!(ports, [(false, vec![]), (true, vec![port(8080, 80)])]);
+    // The new task appears on the mesh only when it runs.
+    let ports = Vec::from_iter(told.into_iter().map(|one| (one.serving, one.former_ports)));
+    assert_eq!(ports, [(true, vec![port(8080, 80)])]);
 }
 
 #[test]
@@ -494,7 +517,10 @@ fn a_node_that_joins_is_told_of_the_mesh() {
     let mut sessions = Sessions::of(world);
     let id = sessions.world.add_node(2);
     sessions.told();
-    let first = sessions.hub.attach(id).decoded();
+    let first = read(
+        sessions.readers.entry(id).or_default(),
+        &sessions.hub.attach(id),
+    );
     assert!(first.put.is_empty());
     sessions.world.settle();
     let told = sessions.told();
@@ -631,7 +657,11 @@ fn a_node_that_connects_late_gets_the_present_contents() {
             .update(all, |spec| image(spec, &format!("all:{round}")));
         sessions.world.run();
         sessions.told();
-        let mut known = sessions.hub.attach(node).decoded().put;
+        let mut known = read(
+            sessions.readers.entry(node).or_default(),
+            &sessions.hub.attach(node),
+        )
+        .put;
         let mut expected = full(&sessions.world.store, node).put;
         known.sort_by_key(AssignmentItem::key);
         expected.sort_by_key(AssignmentItem::key);
@@ -707,4 +737,46 @@ fn tasks_of_suspect_nodes_serve_only_as_the_last_backends() {
         .id;
     sessions.world.report(last, TaskState::Failed);
     assert!(serving(&mut sessions)[0]);
+}
+
+#[test]
+fn a_starting_task_has_its_host_names_and_is_listed_on_request() {
+    let mut world = World::new(1);
+    let network = world.create_network(overlay("net"));
+    let db = world.create(with_task(replicated("db", 2), |task| {
+        task.networks = vec![on(network)];
+        task.container.hostname = "DB".into();
+    }));
+    world.settle();
+    let tasks = world.runnable(db);
+    let start = |world: &mut World, index: usize, state| {
+        world.report_change(&tasks[index], |status| {
+            status.state = state;
+            status.container = Some(shoal_proto::object::ContainerStatus {
+                container_id: "0123456789abcdef".into(),
+                ..Default::default()
+            });
+        });
+    };
+    let mut sessions = Sessions::of(world);
+    let first = |sessions: &mut Sessions| {
+        let told = endpoints(&sessions.told()[&1]).into_iter();
+        let mut own = told.filter(|one| one.owner == EndpointOwner::Task(tasks[0].id));
+        own.next()
+            .map(|one| (one.aliases.join(" "), one.listed_early))
+    };
+
+    start(&mut sessions.world, 0, TaskState::Starting);
+    assert_eq!(
+        first(&mut sessions),
+        Some(("0123456789ab DB".into(), false))
+    );
+
+    sessions
+        .world
+        .update(db, |spec| spec.lists_starting_tasks = true);
+    assert_eq!(first(&mut sessions), Some(("0123456789ab DB".into(), true)));
+
+    start(&mut sessions.world, 1, TaskState::Running);
+    assert_eq!(first(&mut sessions), Some(("0123456789ab".into(), true)));
 }

@@ -121,7 +121,7 @@ impl<'a> Touched<'a> {
         }
     }
 
-    /// Adds the tasks of services with changed ports, because their endpoints name the former ports. Adds the
+    /// Adds the tasks of services with changed ports or DNS settings, on which their endpoints depend. Adds the
     /// services whose old tasks have ended, because these have kept their former names.
     pub(super) fn spread_services(&mut self, old: &Store, new: &Store) {
         for id in &self.tasks {
@@ -136,7 +136,8 @@ impl<'a> Touched<'a> {
 
         for id in &self.services {
             if let (Some(before), Some(after)) = (old.service(*id), new.service(*id))
-                && before.endpoint.ports != after.endpoint.ports
+                && (before.endpoint.ports != after.endpoint.ports
+                    || before.spec.lists_starting_tasks != after.spec.lists_starting_tasks)
             {
                 self.tasks
                     .extend(new.tasks_of_service(*id).map(|task| task.id));

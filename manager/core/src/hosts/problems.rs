@@ -13,7 +13,7 @@ use crate::store::Store;
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `suspect`, `disk`, `blocked`, `family`, `mtu`, `port` or `encryption`.
+    /// Name for scripts: `suspect`, `disk`, `blocked`, `family`, `mtu`, `port`, `mesh` or `encryption`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -52,6 +52,19 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
         problems.extend(of_families(store, node, host));
         problems.extend(of_ports(store, host));
     }
+    if store
+        .ingress_network()
+        .is_some_and(|mesh| super::is_too_old_for(mesh, node))
+    {
+        problems.push(Problem {
+            kind: "mesh",
+            message: "the routing mesh has several subnets, so this node serves no published \
+                      ports: upgrade the node"
+                .to_owned(),
+            service: None,
+        });
+    }
+
     problems.extend(of_encryption(store, node));
     problems
 }

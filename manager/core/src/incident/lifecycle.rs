@@ -8,8 +8,8 @@ use super::Incident;
 use crate::change::Object;
 use crate::store::Event;
 
-/// A property of a node or a service whose changes are told with their values. `None` means that the service has no
-/// replicas, no update or no run.
+/// A property of a node, a service or a network whose changes are told with their values. `None` means that the service
+/// has no replicas, no update or no run, or that the network has no subnet yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fact<'a> {
     Availability(Availability),
@@ -22,6 +22,8 @@ pub enum Fact<'a> {
     Update(Option<UpdateState>),
     JobIteration(u64),
     JobState(Option<RunState>),
+    /// The IPv4 subnets of an overlay network.
+    Subnets(Option<shoal_proto::subnets::Subnets<'a>>),
 }
 
 pub(super) fn incidents(change: &Event) -> Vec<Incident<'_>> {
@@ -54,7 +56,9 @@ fn is_visible(object: &Object) -> bool {
 
 fn updates<'a>(old: &'a Object, new: &'a Object) -> Vec<Incident<'a>> {
     let mut changed = Vec::from_iter(facts(old).into_iter().zip(facts(new)));
-    changed.retain(|(old, new)| old != new && *new != Fact::Update(None));
+    changed.retain(|(old, new)| {
+        old != new && *new != Fact::Update(None) && *old != Fact::Subnets(None)
+    });
     if changed.is_empty() && has_same_spec(old, new) {
         return Vec::new();
     }
@@ -100,6 +104,7 @@ fn facts(object: &Object) -> Vec<Fact<'_>> {
             Fact::JobIteration(service.job.run().map_or(0, |run| run.iteration)),
             Fact::JobState(service.job.run().map(|run| run.state)),
         ],
+        Object::Network(network) => vec![Fact::Subnets(network.subnets())],
         _ => Vec::new(),
     }
 }

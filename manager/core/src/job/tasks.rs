@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
@@ -132,7 +131,7 @@ pub(super) fn fill(draft: &mut Draft<'_>, service: &Service, progress: &Progress
 
 fn create(draft: &mut Draft<'_>, service: &Service, key: SlotKey) {
     let mut new = NewTask {
-        id: TaskId::generate(draft.ids),
+        id: draft.ids.next_task(),
         service_id: service.id,
         slot: key.slot.number(),
         node_id: key.slot.node(),

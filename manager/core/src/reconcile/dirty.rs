@@ -27,7 +27,9 @@ impl Dirty {
             match (&event.before, &event.after) {
                 // Planners use only the settings of the cluster, not its tokens or removed nodes.
                 (Some(Object::Cluster(before)), Some(Object::Cluster(after)))
-                    if before.spec == after.spec && before.recovery == after.recovery => {}
+                    if before.spec == after.spec
+                        && before.recovery == after.recovery
+                        && before.level == after.level => {}
                 (_, Some(Object::Cluster(_))) => dirty.everything = true,
                 (before, Some(Object::Node(after))) => {
                     let before = before.as_ref().and_then(as_node);
@@ -276,6 +278,10 @@ impl Dirty {
         }
 
         self.capacity |= ended && !same;
+        // A full network waits for the address of a stopping task, and takes that of a task that was given up.
+        let wish = |task: &Task| (task.desired_state > TaskState::Running, task.is_on_standby);
+        self.capacity |=
+            !after.networks.is_empty() && before.is_some_and(|old| wish(old) != wish(after));
         let waits_for_task = |service: &Service| {
             update::is_running(service)
                 || service.pending_delete
@@ -377,6 +383,7 @@ fn matters(old: &Node, new: &Node) -> bool {
         || resources(old) != resources(new)
         || words(old) != words(new)
         || offers(old) != offers(new)
+        || crate::hosts::lacks_contacts(old) != crate::hosts::lacks_contacts(new)
         || has_disk_pressure(old) != has_disk_pressure(new)
         || (old.ingress_address.is_some() && new.ingress_address.is_none())
 }

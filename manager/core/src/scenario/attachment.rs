@@ -123,7 +123,8 @@ fn addresses_are_given_as_asked_for_and_never_twice() {
     let full = world.attach(1, joining("app", "g")).expect_err("full");
     assert_eq!(
         full.message,
-        "network app has no free address left in 10.5.0.0/29"
+        "network app has no free address left in 10.5.0.0/29, and does not grow because its subnet was chosen by \
+         a user: run `shoal network update --subnet-add SUBNET app`"
     );
 
     // Only the container's own node can release the address.

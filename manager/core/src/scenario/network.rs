@@ -292,13 +292,15 @@ fn an_exhausted_network_is_visible_and_heals() {
     assert_eq!(waiting.len(), 2);
     assert_eq!(
         waiting[0].status.error,
-        "network tiny has no free address left in 10.9.0.0/29"
+        "network tiny has no free address left in 10.9.0.0/29, and does not grow because its subnet was chosen by \
+         a user: run `shoal network update --subnet-add SUBNET tiny`"
     );
     let other = world.create(on_network("other", 1, net));
     world.run();
     assert_eq!(
         world.runnable(other)[0].status.error,
-        "network tiny has no free address left in 10.9.0.0/29"
+        "network tiny has no free address left in 10.9.0.0/29, and does not grow because its subnet was chosen by \
+         a user: run `shoal network update --subnet-add SUBNET tiny`"
     );
     world.scale(web, 2);
     world.run();

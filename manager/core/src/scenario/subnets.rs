@@ -68,7 +68,8 @@ fn addresses_come_from_the_next_subnet_when_the_first_is_full() {
     assert_eq!(world.running(web).len(), 18);
     assert_eq!(
         world.attach(1, joining("wide", "c")).unwrap_err().message,
-        "network wide has no free address left in 10.82.0.0/29, 10.81.0.0/28"
+        "network wide has no free address left in 10.82.0.0/29, 10.81.0.0/28, and does not grow because its subnet was chosen by \
+         a user: run `shoal network update --subnet-add SUBNET wide`"
     );
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::cause::{ADDRESS_PATIENCE, Cause};
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::spec::ServiceMode;
@@ -151,6 +152,11 @@ impl Judge<'_> {
         time <= self.now
     }
 
+    fn lacks_address(&mut self, task: &Task) -> bool {
+        task.status.cause == Some(Cause::NoAddress)
+            && self.has_come(task.status.cause_since.after(ADDRESS_PATIENCE))
+    }
+
     fn job(&mut self) {
         let service = self.service;
         let Some(run) = service.job.run().filter(|_| !service.job.is_deferred) else {
@@ -295,6 +301,8 @@ impl Judge<'_> {
                 Trouble::Stuck,
                 &format!("{}: the task keeps failing", self.store.place(task)),
             );
+        } else if self.lacks_address(task) {
+            self.blame(Trouble::Failed, task);
         } else if self.has_come(update::deadline(task)) {
             self.blame(Trouble::Stuck, task);
         } else if !task.status.error.is_empty() {

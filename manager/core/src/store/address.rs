@@ -35,6 +35,20 @@ impl AddressSpace {
         self.used
     }
 
+    /// Number of addresses in use or reserved from `first` to `last`.
+    pub(crate) fn used_in(&self, first: Ipv4Addr, last: Ipv4Addr) -> u64 {
+        let (first, last) = (first.to_bits(), last.to_bits());
+        let count = |(index, word): (&u32, &u64)| {
+            let is_used = |bit: &u32| word & (1 << bit) != 0;
+            let used = (0..64).filter(is_used).map(|bit| (index << 6) + bit);
+            used.filter(|addr| (first..=last).contains(addr)).count() as u64
+        };
+        self.words
+            .range(first >> 6..=last.max(first) >> 6)
+            .map(count)
+            .sum()
+    }
+
     /// Marks an address as used. Returns false if it was used already.
     pub(crate) fn take(&mut self, addr: Ipv4Addr) -> bool {
         let bits = u32::from(addr);

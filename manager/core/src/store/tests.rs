@@ -384,6 +384,7 @@ fn network(bits: u128, name: &str, vni: u32) -> Network {
         },
         allocation: Some(NetworkAllocation {
             further_subnets: Vec::new(),
+            reclaimed: Default::default(),
             ipv6_subnet: None,
             subnet: "10.1.0.0/24".parse().expect("a subnet"),
             gateway: "10.1.0.1".parse().expect("an address"),

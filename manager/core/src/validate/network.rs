@@ -46,6 +46,34 @@ pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     size("network", spec)
 }
 
+/// Validates a further subnet for an existing network.
+pub fn added_subnet(
+    network: &Network,
+    subnet: ipnet::Ipv4Net,
+    store: &Store,
+) -> Result<(), Failure> {
+    let config = IpamConfig {
+        subnet: Some(subnet),
+        ..IpamConfig::default()
+    };
+    ipam(&config, store)?;
+
+    let own = network.subnets().into_iter().flat_map(|all| all.ipv4());
+    if own
+        .map(|one| one.subnet)
+        .any(|own| own.contains(&subnet) || subnet.contains(&own))
+    {
+        return Err(overlap(subnet.into(), network));
+    }
+
+    allocator::check_addition(store, network, subnet).map_err(|reason| {
+        let name = &network.spec.name;
+        Failure::conflict(format!(
+            "cannot add subnet {subnet} to network {name}: {reason}"
+        ))
+    })
+}
+
 fn ingress(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     if !spec.ingress {
         return Ok(());

@@ -6,11 +6,8 @@ use shoal_proto::level::Feature;
 use shoal_proto::spec::NetworkSpec;
 use shoal_proto::subnets::longest_ipv6_prefix;
 
-use crate::allocator;
+use crate::allocator::{self, MAX_SUBNETS};
 use crate::store::Store;
-
-/// Each container gets a route to each subnet.
-const MAX_SUBNETS: usize = 64;
 
 /// Checks the IPv4 subnets against each other. The caller checks each one alone.
 pub(super) fn several(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
@@ -19,7 +16,8 @@ pub(super) fn several(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> 
     }
     if spec.ingress {
         return Err(Failure::invalid(
-            "the ingress network can have only one IPv4 subnet: choose a larger one",
+            "a new ingress network can have only one IPv4 subnet: choose a larger one, or add \
+             others with `network update --subnet-add`",
         ));
     }
     if spec.ipam.len() > MAX_SUBNETS {

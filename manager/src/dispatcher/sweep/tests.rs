@@ -54,7 +54,7 @@ impl Case {
             id: 1,
             outbound: mpsc::channel(1).0,
             closing: watch::Sender::new(None),
-            reads_packed: true,
+            form: crate::dispatcher::Form::Compact,
             description: Arc::default(),
             addr: [127, 0, 0, 1].into(),
             confirmed_level,

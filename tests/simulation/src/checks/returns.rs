@@ -89,10 +89,19 @@ fn takes_slot(other: &Task, task: &Task) -> bool {
 
 fn check_standby(store: &Store, task: &Task) -> Result<(), Violation> {
     let mut slot = store.tasks_of_slot(task.service_id, task.slot);
+    // The new task of a start-first update is meant to run beside the old one, and takes no slot while it has no node.
+    let waits = |other: &Task| other.by_update && other.node_id.is_none();
+    let is_rival = |other: &&Arc<Task>| {
+        takes_slot(other, task) && other.node_id != task.node_id && !waits(other)
+    };
     if task.is_on_standby
-        && slot.any(|other| takes_slot(other, task) && other.node_id != task.node_id)
+        && let Some(other) = slot.find(is_rival)
     {
-        return Err(violation(store, task, "is on standby beside its successor"));
+        let text = format!(
+            "is on standby beside its successor, which is {}",
+            other.status.state.as_str()
+        );
+        return Err(violation(store, task, &text));
     }
     Ok(())
 }

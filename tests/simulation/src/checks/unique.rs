@@ -63,14 +63,18 @@ fn check_addresses(store: &Store) -> Result<(), Violation> {
         }
     }
 
-    let mut subnets = BTreeSet::new();
-    for network in store.networks() {
-        if let Some(allocation) = &network.allocation
-            && !subnets.insert(allocation.subnet)
-        {
-            let text = format!("two networks have the subnet {}", allocation.subnet);
-            return Err(Violation::new("unique", text));
-        }
+    let all = store.networks().filter_map(|network| network.subnets());
+    let subnets = BTreeSet::from_iter(
+        all.flat_map(|all| all.ipv4())
+            .map(|one| one.subnet)
+            .zip(0..),
+    );
+    let mut pairs = subnets.iter().zip(subnets.iter().skip(1));
+    if let Some(((first, _), (second, _))) =
+        pairs.find(|((first, _), (second, _))| first.contains(second))
+    {
+        let text = format!("the subnets {first} and {second} overlap");
+        return Err(Violation::new("unique", text));
     }
 
     Ok(())

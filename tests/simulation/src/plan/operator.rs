@@ -55,6 +55,11 @@ impl Run {
         request.spec.raft.snapshot_interval = self.plan.conditions.snapshot_interval;
         request.spec.raft.log_entries_for_slow_followers = 5;
 
+        // Networks of five addresses have to grow, which lower levels cannot do.
+        if shoal_proto::level::Feature::Growth.is_in(level) {
+            request.pools.subnet_size = 29;
+        }
+
         let first = self.add_host(level);
         first
             .ask(|node| async move { node.init(request).await })

@@ -329,6 +329,8 @@ pub(crate) fn task<'a>(
             state: status.state.as_str().to_owned(),
             message: status.message.clone(),
             err: task_error(task),
+            lacks_address: status.cause == Some(shoal_proto::cause::Cause::NoAddress)
+                && task.desired_state <= shoal_proto::task_state::TaskState::Running,
             container_status: status
                 .container
                 .as_ref()

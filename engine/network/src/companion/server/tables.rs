@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use super::tunnel::Tunnel;
 use crate::companion::protocol::{ContainerTable, Hello, Served, SocketName, Update, program_id};
 use crate::dns::server::{NameServer, Shared, Sockets};
-use crate::dns::zone::{SharedZone, View, Zone};
+use crate::dns::zone::{SharedZone, View, Zone, ZoneChange};
 use crate::ports::PortKey;
 use crate::relay::Relay;
 
@@ -35,6 +35,36 @@ struct Container {
     /// DNS server of the container.
     names: Option<NameServer>,
     ports: BTreeMap<PortKey, Port>,
+}
+
+impl Container {
+    fn update_port(
+        &mut self,
+        key: PortKey,
+        targets: &[SocketAddr],
+        new: Option<OwnedFd>,
+    ) -> io::Result<()> {
+        let socket = match (new, self.ports.get(&key)) {
+            (Some(socket), _) => socket,
+            (None, Some(Port::Relayed(relay))) if !targets.is_empty() => {
+                relay.set_targets(targets);
+                return Ok(());
+            }
+            (None, Some(Port::Held(_))) if targets.is_empty() => return Ok(()),
+            (None, Some(port)) => port.socket_for_other_target(key.protocol)?,
+            // The daemon could not open the port.
+            (None, None) => return Ok(()),
+        };
+
+        let port = Port::start(socket, key.protocol, targets)?;
+        // The last task of a service still answers its open requests.
+        if let Some(Port::Relayed(former)) = self.ports.insert(key, port)
+            && targets.is_empty()
+        {
+            former.retire();
+        }
+        Ok(())
+    }
 }
 
 /// Socket of a published port.
@@ -149,6 +179,17 @@ impl Tables {
             }
         }
 
+        for (id, ports) in update.targets {
+            let container = self
+                .containers
+                .get_mut(&id)
+                .ok_or(io::ErrorKind::NotFound)?;
+            for (key, targets) in ports {
+                container.update_port(key, &targets, None)?;
+                container.table.ports.insert(key, targets);
+            }
+        }
+
         if has_other_zones {
             for container in self.containers.values() {
                 if let Some(names) = &container.names {
@@ -161,7 +202,7 @@ impl Tables {
     }
 
     /// Returns whether a zone was added or removed.
-    fn update_zones(&mut self, zones: BTreeMap<String, Option<Arc<Zone>>>) -> bool {
+    fn update_zones(&mut self, zones: BTreeMap<String, Option<ZoneChange>>) -> bool {
         let mut has_others = false;
         for (id, zone) in zones {
             let Some(zone) = zone else {
@@ -170,9 +211,12 @@ impl Tables {
             };
 
             if let Some(known) = self.zones.get(&id) {
-                known.store(zone);
+                known.store(Arc::new(known.load().changed(zone)));
             } else {
-                self.zones.insert(id, Arc::new(ArcSwap::new(zone)));
+                self.zones.insert(
+                    id,
+                    Arc::new(ArcSwap::from_pointee(Zone::default().changed(zone))),
+                );
                 has_others = true;
             }
         }
@@ -191,26 +235,7 @@ impl Tables {
             .ports
             .retain(|key, _| table.ports.contains_key(key));
         for (key, targets) in &table.ports {
-            let known = container.ports.get(key);
-            let socket = match (sockets.remove(&SocketName::Port(*key)), known) {
-                (Some(socket), _) => socket,
-                (None, Some(Port::Relayed(relay))) if !targets.is_empty() => {
-                    relay.set_targets(targets);
-                    continue;
-                }
-                (None, Some(Port::Held(_))) if targets.is_empty() => continue,
-                (None, Some(port)) => port.socket_for_other_target(key.protocol)?,
-                // The daemon could not open the port.
-                (None, None) => continue,
-            };
-
-            let port = Port::start(socket, key.protocol, targets)?;
-            // The last task of a service still answers its open requests.
-            if let Some(Port::Relayed(former)) = container.ports.insert(*key, port)
-                && targets.is_empty()
-            {
-                former.retire();
-            }
+            container.update_port(*key, targets, sockets.remove(&SocketName::Port(*key)))?;
         }
 
         let view = view(&self.zones, &table);

@@ -34,6 +34,7 @@ fn cluster() -> Object {
     let mut cluster = Cluster::default();
     cluster.spec.default_volume_affinity = Some(VolumeAffinity::Follow);
     cluster.spec.volume_bytes_per_second = Some(1);
+    cluster.spec.excluded_subnets = vec!["10.1.0.0/16".parse().unwrap()];
     cluster.first_level = 4;
     cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
@@ -71,6 +72,7 @@ fn node() -> Object {
         host_network: Some(Arc::new(HostNetwork {
             faulty_tunnels: [(node.id, PathFault::Blocked)].into(),
             tunnel_key: Some([1; 32]),
+            contacted: Some(vec!["10.1.0.0/24".parse().unwrap()]),
             ..HostNetwork::default()
         })),
         ..NodeDescription::default()
@@ -96,6 +98,7 @@ fn service() -> Object {
     service.spec.lone_amount = true;
     service.listens = true;
     service.spec.skips_port_wait = true;
+    service.spec.lists_starting_tasks = true;
     service.spec.stop_delay_ms = std::num::NonZeroU32::new(1);
     service.spec.schedule.cron = Some("@daily".into());
     service.job.runs.push(Run::default());
@@ -164,6 +167,11 @@ fn network() -> Object {
         ipv6_subnet: network.spec.ipv6_subnet,
         vni: 4097,
         path_mtu: Some(1500),
+        reclaimed: [(
+            Default::default(),
+            vec![(Default::default(), [10, 0, 1, 5].into())],
+        )]
+        .into(),
     });
     network.into()
 }

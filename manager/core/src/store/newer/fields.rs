@@ -140,6 +140,15 @@ impl Restrict for NodeDescription {
         if !Feature::HostNetworks.is_in(level) {
             self.host_network = None;
         }
+
+        if !Feature::Growth.is_in(level)
+            && let Some(host) = self
+                .host_network
+                .as_mut()
+                .filter(|host| host.contacted.is_some())
+        {
+            Arc::make_mut(host).contacted = None;
+        }
     }
 }
 
@@ -230,7 +239,9 @@ impl Restrict for TaskStatus {
         if !Feature::Listening.is_in(level) {
             self.listens = false;
         }
-        if !Feature::Causes.is_in(level) {
+        let is_newer = self.cause == Some(shoal_proto::cause::Cause::NoAddress)
+            && !Feature::Growth.is_in(level);
+        if !Feature::Causes.is_in(level) || is_newer {
             self.cause = None;
             self.cause_since = Timestamp::ZERO;
         }
@@ -280,6 +291,12 @@ impl Restrict for Network {
             && let Some(allocation) = &mut self.allocation
         {
             allocation.path_mtu = None;
+        }
+
+        if !Feature::Growth.is_in(level)
+            && let Some(allocation) = &mut self.allocation
+        {
+            allocation.reclaimed.clear();
         }
     }
 }
