@@ -11,7 +11,6 @@ use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{now, pause, time_until};
 
 use crate::figures::seconds;
-use crate::idle::processor_time;
 use crate::memory::proportional_mib;
 
 const AGENTS: usize = 1_000;
@@ -41,18 +40,6 @@ pub(crate) fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
         Ok(())
     })
     .map(drop)
-}
-
-/// Waits until the manager sends little more than heartbeats. Returns all bytes that it has sent.
-fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
-    let mut sent = lab.sent_bytes("m1")?;
-    time_until(300, "the agents have all changes", || {
-        pause(Duration::from_secs(1));
-        let before = std::mem::replace(&mut sent, lab.sent_bytes("m1")?);
-        ensure!(sent - before < 1 << 20, "{} bytes a second", sent - before);
-        Ok(())
-    })?;
-    Ok(sent)
 }
 
 fn until_ready(lab: &Lab, seconds: u64) -> anyhow::Result<()> {
@@ -95,44 +82,9 @@ fn replaced(lab: &Lab) -> anyhow::Result<usize> {
     Ok(tasks.as_array().context("no list of tasks")?.len() - REPLICAS)
 }
 
-/// Spreads the replicas over overlay networks with one service each, and prints what this costs the manager.
-fn overlays(networks: usize) -> anyhow::Result<()> {
-    let lab = manager()?;
-    let agents = join(&lab)?;
-    let manager = lab.daemon("m1")?;
-    for number in 0..networks {
-        let subnet = format!("10.{}.0.0/16", 100 + number);
-        let create = format!("network create -d overlay --subnet {subnet} n{number}");
-        lab.ok("m1", &create)?;
-    }
-
-    let (sent, used) = (until_quiet(&lab)?, processor_time(manager)?);
-    let begin = now();
-    for number in 0..networks {
-        let flags = format!(" --network n{number}");
-        create(&lab, &format!("s{number}"), REPLICAS / networks, &flags)?;
-    }
-    until_running(&lab, REPLICAS)?;
-    println!(
-        "{:<44} {:>9.3} s; the manager sent {} MB in {:.1} s of processor time, and has {:.0} MiB",
-        format!("10,000 replicas, overlay networks: {networks}"),
-        seconds(begin.elapsed()),
-        (until_quiet(&lab)? - sent) / 1_000_000,
-        seconds(processor_time(manager)? - used),
-        proportional_mib(manager)?
-    );
-    println!(
-        "{:<44} {:>9}",
-        "  tasks replaced meanwhile",
-        replaced(&lab)?
-    );
-    drop(agents);
-    lab.down()
-}
-
 /// Measures the time until all agents are ready, the time until 10,000 replicas are running, and
 /// the memory of the manager afterwards.
-fn without_networks() -> anyhow::Result<()> {
+pub(crate) fn measure() -> anyhow::Result<()> {
     let lab = manager()?;
     let begin = now();
     let agents = join(&lab)?;
@@ -162,10 +114,4 @@ fn without_networks() -> anyhow::Result<()> {
     ensure!(replaced(&lab)? == 0, "agents became unavailable while idle");
     drop(agents);
     lab.down()
-}
-
-pub(crate) fn measure() -> anyhow::Result<()> {
-    without_networks()?;
-    overlays(100)?;
-    overlays(1)
 }

@@ -33,13 +33,16 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 25] = [
+const GROUPS: [Group; 28] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
     ("idle", idle::measure),
     ("memory", memory::measure),
     ("agents", agents::measure),
+    ("scale-networks", scale::networks),
+    ("scale-wide", scale::wide),
+    ("scale-endpoints", scale::endpoints),
     ("scale-tasks", scale::tasks),
     ("scale-million", scale::million),
     ("scale-upheaval", scale::upheaval),

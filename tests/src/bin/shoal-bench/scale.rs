@@ -4,6 +4,8 @@
 mod api;
 mod beside;
 mod containers;
+mod endpoints;
+mod networks;
 mod plane;
 mod plot;
 mod size;
@@ -13,6 +15,18 @@ mod writes;
 fn run(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(work)
+}
+
+pub(crate) fn networks() -> anyhow::Result<()> {
+    run(networks::compare())
+}
+
+pub(crate) fn wide() -> anyhow::Result<()> {
+    run(networks::wide())
+}
+
+pub(crate) fn endpoints() -> anyhow::Result<()> {
+    run(endpoints::measure())
 }
 
 pub(crate) fn tasks() -> anyhow::Result<()> {

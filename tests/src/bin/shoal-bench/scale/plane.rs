@@ -51,6 +51,15 @@ impl Plane {
 
     /// Starts agents of the managers' release. Returns the seconds until all are ready.
     pub(super) async fn join(&mut self, count: u64) -> anyhow::Result<f64> {
+        self.join_with(count, &[]).await
+    }
+
+    /// Starts agents of which only ten read the contents of their networks, because all share two cores.
+    pub(super) async fn join_for_networks(&mut self, count: u64) -> anyhow::Result<f64> {
+        self.join_with(count, &["--readers", "10"]).await
+    }
+
+    async fn join_with(&mut self, count: u64, flags: &[&str]) -> anyhow::Result<f64> {
         let begin = now();
         let arguments = [
             "lab",
@@ -61,6 +70,7 @@ impl Plane {
             &count.to_string(),
         ];
         let mut child = command(&self.program, &arguments)
+            .args(flags)
             .stdout(Stdio::piped())
             .spawn()?;
         let output = child.stdout.take().context("no output")?;
