@@ -35,7 +35,7 @@ pub use growth::Shortage;
 pub(crate) use growth::{check_addition, check_support, grown, with_subnet};
 pub(crate) use ipv6::overlapping_ipv6;
 pub(crate) use network::{allocate_networks, allocate_nodes};
-pub(crate) use pool::{find_subnet, mesh_subnet, overlapping};
+pub(crate) use pool::{allocated_subnets, find_subnet, mesh_subnet, overlapping};
 pub(crate) use service::{allocate_service, has_former_address};
 pub(crate) use task::{allocate_tasks, first_status};
 

@@ -144,13 +144,17 @@ pub(crate) fn table(ports: impl IntoIterator<Item = MeshPort>) -> MeshTable {
 pub fn lost_backends(before: &MeshTable, after: &MeshTable) -> BTreeMap<u16, BTreeSet<IpAddr>> {
     let mut lost = BTreeMap::new();
     for (&(protocol, port), old, new) in changes(before, after) {
+        if protocol != Protocol::Udp {
+            continue;
+        }
+
         let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.backends));
         let gone = old
             .iter()
             .flat_map(|old| &old.backends)
             .filter(|addr| !kept.contains(addr));
         let gone = BTreeSet::from_iter(gone.map(SocketAddr::ip));
-        if protocol == Protocol::Udp && !gone.is_empty() {
+        if !gone.is_empty() {
             lost.insert(port, gone);
         }
     }

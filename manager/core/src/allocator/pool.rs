@@ -10,7 +10,7 @@ use shoal_proto::subnets::Subnets;
 use crate::hosts;
 use crate::store::Store;
 
-fn allocated_subnets(network: &Network) -> impl Iterator<Item = Ipv4Net> {
+pub(crate) fn allocated_subnets(network: &Network) -> impl Iterator<Item = Ipv4Net> {
     let subnets = network.subnets().into_iter().flat_map(Subnets::ipv4);
     subnets.map(|one| one.subnet)
 }

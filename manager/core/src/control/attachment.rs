@@ -51,8 +51,8 @@ pub(super) fn attach(
 
     let known = store.attachment_of(node, network.id, &spec.container_id);
     let needs_any = known.is_none() && spec.addr.is_none() && spec.ipv6_addr.is_none();
-    let is_full = network.subnets().is_some() && free_address(store, store, network).is_none();
-    let larger = (needs_any && is_full).then(|| grown(store, network));
+    let is_full = || network.subnets().is_some() && free_address(store, store, network).is_none();
+    let larger = (needs_any && is_full()).then(|| grown(store, network));
     let larger = larger.transpose().map_err(Failure::conflict)?;
     let mut scratch = store.clone();
     if let Some(larger) = &larger {

@@ -336,20 +336,14 @@ pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> Ass
         true => attachment.aliases.clone(),
         false => Vec::new(),
     };
+    let owner = EndpointOwner::Attachment(attachment.id);
+    let addr = attachment.addr.addr();
     AssignmentItem::Endpoint(EndpointRecord {
-        network: attachment.network,
-        owner: EndpointOwner::Attachment(attachment.id),
-        addr: attachment.addr.addr(),
-        node: attachment.node_id,
         node_addr: node.and_then(|node| data_address(node)),
         answers_probes: node.is_some_and(|node| answers_probes(node)),
-        service: None,
         name: attachment.name.clone(),
         aliases,
-        serving: false,
-        listed_early: false,
-        lost: false,
-        former_ports: Vec::new(),
+        ..EndpointRecord::new(attachment.network, owner, addr, attachment.node_id)
     })
 }
 

@@ -58,9 +58,7 @@ pub fn added_subnet(
     };
     ipam(&config, store)?;
 
-    let own = network.subnets().into_iter().flat_map(|all| all.ipv4());
-    if own
-        .map(|one| one.subnet)
+    if allocator::allocated_subnets(network)
         .any(|own| own.contains(&subnet) || subnet.contains(&own))
     {
         return Err(overlap(subnet.into(), network));
