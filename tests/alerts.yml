@@ -233,3 +233,30 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, service: shop_db, kind: late}
             exp_annotations: {summary: 'Data is not protected as wanted (late). See "shoal doctor"'}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_certificate_failing{host="shop.example.com",source="acme"}', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShoalCertificateFailing, eval_time: 30m}
+      - alertname: ShoalCertificateFailing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, host: shop.example.com}
+            exp_annotations: {summary: 'Host shop.example.com gets no new certificate. See "shoal route ls"'}
+
+  # The clock starts at 0. An authority's certificate of six days is no fault.
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_certificate_expiry_timestamp_seconds{host="own.example.com",source="own"}', values: 606900x90}
+      - {series: 'shoal_certificate_expiry_timestamp_seconds{host="late.example.com",source="acme"}', values: 88500x90}
+      - {series: 'shoal_certificate_expiry_timestamp_seconds{host="short.example.com",source="acme"}', values: 500000x90}
+    alert_rule_test:
+      - {alertname: ShoalCertificateExpiring, eval_time: 30m}
+      - alertname: ShoalCertificateExpiring
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, host: own.example.com}
+            exp_annotations: {summary: 'The certificate of own.example.com expires soon. See "shoal route ls"'}
+          - exp_labels: {severity: critical, host: late.example.com}
+            exp_annotations: {summary: 'The certificate of late.example.com expires soon. See "shoal route ls"'}

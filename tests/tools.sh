@@ -166,6 +166,31 @@ need_sshd() {
   need openssh-client "${libraries[@]}"
 }
 
+# Unpacks Debian's Pebble, an ACME server for tests, into two folders. The one of this system may lack renewal
+# information (RFC 9773), as that of Debian 12 does. The one of Debian unstable has it, and needs only libc.
+need_pebble() {
+  local folder mirror
+  folder=$(target_folder)/tools/pebble
+  export SHOAL_PEBBLE=$folder/unstable/usr/bin/pebble SHOAL_SYSTEM_PEBBLE=$folder/system/usr/bin/pebble
+  [[ ! -x $SHOAL_PEBBLE || ! -x $SHOAL_SYSTEM_PEBBLE ]] || return 0
+  say "unpacking Pebble"
+  need debian-archive-keyring
+  apt-get update -qq
+  rm -rf "$folder"
+  mkdir -p "$folder"/{system,unstable,apt/lists/partial}
+  (cd "$folder/system" && apt-get download -qq pebble && dpkg-deb --extract pebble_*.deb .)
+
+  # shellcheck disable=SC2016 # apt expands the variable
+  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' | sed -n '/security/!p' | sed -n 1p)
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${mirror:-http://deb.debian.org/debian} sid main" >"$folder/apt/sources.list"
+  # With lists of its own, apt never offers these packages to the machine.
+  local apt=(apt-get -qq -o "Dir::Etc::SourceList=$folder/apt/sources.list" -o Dir::Etc::SourceParts=-
+    -o "Dir::State::Lists=$folder/apt/lists" -o "Dir::Cache=$folder/apt" -o Acquire::Languages=none)
+  "${apt[@]}" update
+  (cd "$folder/unstable" && "${apt[@]}" download pebble && dpkg-deb --extract pebble_*.deb .)
+  rm -rf "$folder/apt"
+}
+
 need_live() {
   need_root "the live tests"
   need_hosts
@@ -173,6 +198,7 @@ need_live() {
   need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl wireguard-go wireguard-tools
   need e2fsprogs xfsprogs
   need_servers
+  need_pebble
   need_python_clients
   need_browser
   if has micromamba; then

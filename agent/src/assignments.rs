@@ -6,8 +6,9 @@ use std::sync::Arc;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, TaskId, VolumeId};
+use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId, VolumeId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
+use shoal_proto::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use shoal_proto::volume::VolumeRecord;
 
 use crate::contents::Contents;
@@ -22,6 +23,10 @@ pub struct NetworkView {
     pub published: Published,
     /// Network attachments of this node's containers that belong to no task.
     pub attachments: BTreeMap<AttachmentId, Arc<Attachment>>,
+    /// `None` if the cluster has no routes.
+    pub proxy: Option<Arc<ProxyRecord>>,
+    pub routes: BTreeMap<ServiceId, Arc<RouteRecord>>,
+    pub certificates: Vec<Arc<CertificateRecord>>,
 }
 
 /// Changes that one message made to the assignment set.
@@ -247,6 +252,11 @@ impl Assignments {
                     view.attachments
                         .insert(attachment.id, Arc::clone(attachment));
                 }
+                AssignmentItem::Proxy(record) => view.proxy = Some(Arc::clone(record)),
+                AssignmentItem::Route(record) => {
+                    view.routes.insert(record.service, Arc::clone(record));
+                }
+                AssignmentItem::Certificate(record) => view.certificates.push(Arc::clone(record)),
                 _ => {}
             }
         }

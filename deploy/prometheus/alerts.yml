@@ -140,3 +140,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The newest advisory is over a week old. Run "shoal advisory update"
+
+      - alert: ShoalCertificateFailing
+        expr: max by (host) (shoal_certificate_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Host {{ $labels.host }} gets no new certificate. See "shoal route ls"
+
+      - alert: ShoalCertificateExpiring
+        expr: |
+          min by (host) (shoal_certificate_expiry_timestamp_seconds{source="own"} - time()) < 7 * 86400
+          or min by (host) (shoal_certificate_expiry_timestamp_seconds - time()) < 86400
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: The certificate of {{ $labels.host }} expires soon. See "shoal route ls"

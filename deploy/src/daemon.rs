@@ -37,6 +37,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_kit::transport::Transport;
 use shoal_node::{Node, NodeOptions};
 use shoal_operations::advisories::AdvisoryStore;
+use shoal_proxy::Proxy;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -74,16 +75,8 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let log_level = log::start(&settings.log_level, settings.log_json)?;
     options.log_idle();
     let signals = Signals::listen().context("cannot listen for signals")?;
-    if let Some(score) = settings.oom_score_adjust {
-        std::fs::write("/proc/self/oom_score_adj", score.to_string())
-            .context("cannot set oom_score_adj")?;
-    }
-    // Take the locks before writing the pidfile. A daemon that was killed a moment ago may still be
-    // exiting, and its pidfile cannot be replaced before its process has exited. Taking the lock
-    // waits for that exit.
-    let _data = FolderLock::take(&settings.engine.data_root).await?;
-    let _state = FolderLock::take(&settings.engine.exec_root).await?;
-    let _pidfile = PidFile::write(&settings.pidfile)?;
+    adjust_oom_score(&settings)?;
+    let _claims = claim_folders(&settings).await?;
     if given.teardown {
         return tear_down(&settings).await;
     }
@@ -113,13 +106,13 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let worker = shoal_backup::Worker::new(engine.clone());
-    let (servers, manager_streams) = Servers::new(settings.metrics_addr, Arc::clone(&worker));
+    let (servers, manager_streams) = Servers::new(settings.metrics_addr, worker, proxy(&settings));
     let advisories = AdvisoryStore::new(&settings.engine.data_root, settings.advisories.clone());
-    let node = open_node(&settings, &engine, servers, &advisories, access, &shutdown).await;
+    let node = open_node(&settings, &engine, &servers, &advisories, access, &shutdown).await;
     node_cell.get_or_init(|| node.clone());
-    let operations = operations::start(&engine, &node, advisories, worker, &shutdown);
+    let operations = operations::start(&engine, &node, advisories, &servers, &shutdown);
     let audit_log = Arc::clone(&operations.audit_log);
-    metrics::start(metrics, &engine, &node, &operations.exposure, &shutdown);
+    metrics::start(metrics, &engine, &node, &operations, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
@@ -137,7 +130,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     tracing::info!(version = VERSION, pid = std::process::id(), "ready");
     tokio::spawn(systemd::report_ready(engine.clone()));
     audit_log.write_during(api).await;
-    stop(&node, &engine, &reloader.settings()).await;
+    stop(&node, &engine, &servers.proxy, &reloader.settings()).await;
     drop(registry.await);
     signals.abort();
     Ok(())
@@ -218,7 +211,7 @@ async fn start_registry(
 async fn open_node(
     settings: &Settings,
     engine: &Engine,
-    servers: Servers,
+    servers: &Servers,
     advisories: &Arc<AdvisoryStore>,
     access: ClusterAccess,
     shutdown: &CancellationToken,
@@ -258,6 +251,22 @@ async fn open_engine(settings: &Settings, listeners: &[Listener]) -> anyhow::Res
     Ok(engine)
 }
 
+fn adjust_oom_score(settings: &Settings) -> anyhow::Result<()> {
+    let Some(score) = settings.oom_score_adjust else {
+        return Ok(());
+    };
+    std::fs::write("/proc/self/oom_score_adj", score.to_string())
+        .context("cannot set oom_score_adj")
+}
+
+/// The locks come before the pidfile. A daemon that was killed a moment ago may still be exiting, and its pidfile
+/// cannot be replaced before its process has exited. Taking a lock waits for that exit.
+async fn claim_folders(settings: &Settings) -> anyhow::Result<(PidFile, FolderLock, FolderLock)> {
+    let data = FolderLock::take(&settings.engine.data_root).await?;
+    let state = FolderLock::take(&settings.engine.exec_root).await?;
+    Ok((PidFile::write(&settings.pidfile)?, state, data))
+}
+
 /// Removes all containers, networks and mounts of this daemon from the machine and keeps the data
 /// folder.
 async fn tear_down(settings: &Settings) -> anyhow::Result<()> {
@@ -269,15 +278,25 @@ async fn tear_down(settings: &Settings) -> anyhow::Result<()> {
     let engine = Engine::open(options)
         .await
         .context("cannot open the engine")?;
+    let has_stopped = proxy(settings).stop().await;
     let torn_down = engine.tear_down(settings.shutdown_timeout).await;
     engine.shutdown().await;
-    torn_down.context("cannot remove all containers, networks and mounts")
+    torn_down.context("cannot remove all containers, networks and mounts")?;
+    has_stopped.context("cannot stop the proxy of the routes")
+}
+
+fn proxy(settings: &Settings) -> Arc<Proxy> {
+    Arc::new(Proxy::new(shoal_proxy::Options {
+        program: "/proc/self/exe".into(),
+        folder: settings.engine.exec_root.join("proxy"),
+        log_folder: settings.engine.data_root.join("proxy"),
+    }))
 }
 
 fn node_options(
     settings: &Settings,
     engine: &Engine,
-    servers: Servers,
+    servers: &Servers,
     advisories: &Arc<AdvisoryStore>,
 ) -> NodeOptions {
     NodeOptions {
@@ -285,7 +304,7 @@ fn node_options(
         default_advertise_addr: settings.default_advertise_addr.clone(),
         machine: Arc::new(RealMachine {
             engine: engine.clone(),
-            servers,
+            servers: servers.clone(),
             advisories: Arc::clone(advisories),
             min_free_disk: settings.min_free_disk,
         }),
@@ -295,7 +314,7 @@ fn node_options(
     }
 }
 
-async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
+async fn stop(node: &Node, engine: &Engine, proxy: &Proxy, settings: &Settings) {
     let ends_containers = !settings.engine.live_restore || systemd::is_shutting_down().await;
     if ends_containers {
         tracing::info!("stopping the daemon and all containers");
@@ -308,6 +327,9 @@ async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
             stop_all().await;
         })
         .await;
+        if let Err(failure) = proxy.stop().await {
+            tracing::warn!(%failure, "cannot stop the proxy of the routes");
+        }
     } else {
         tracing::info!("stopping; containers keep running");
         node.stop().await;

@@ -1,5 +1,5 @@
 //! `shoal`, the only binary of the platform. The program name and the first argument select whether
-//! the process is a container's shim or init, the network companion, the daemon or a client command.
+//! the process is a container's shim or init, the network companion, the proxy of routes, the daemon or a client command.
 
 mod command;
 mod daemon;
@@ -23,6 +23,7 @@ fn run(arguments: Vec<OsString>) -> i32 {
         rest if is_named("docker-init") => shoal_engine::shim::init_main(rest),
         [verb, rest @ ..] if verb == "shim" => shoal_engine::shim::main(rest),
         [verb, rest @ ..] if verb == "companion" => shoal_engine::companion::main(rest),
+        [verb, rest @ ..] if verb == "proxy" => shoal_proxy::main(rest),
         // Scripts may start this binary under the name `dockerd`, as in `dockerd --data-root …`.
         rest if is_named("dockerd") => {
             let as_dockerd = format!("--{}", daemon::AS_DOCKERD);

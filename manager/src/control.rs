@@ -109,6 +109,7 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
             | ObjectKey::Tag(_)
             | ObjectKey::KeptImage(_)
             | ObjectKey::Protection(_)
+            | ObjectKey::Certificate(_)
             | ObjectKey::Stack(_)
             | ObjectKey::Volume(_),
         ) => Reply::Done,

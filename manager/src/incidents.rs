@@ -55,6 +55,13 @@ fn log_incident(incident: &Incident<'_>, store: &Store) {
         Incident::UpdateFailed(service, reason) => {
             tracing::warn!(service = service.spec.name, reason, "an update has failed");
         }
+        Incident::Autoscaled(service, step) => tracing::info!(
+            service = service.spec.name,
+            from = step.from,
+            to = step.to,
+            reason = step.reason,
+            "a service has scaled itself"
+        ),
         Incident::DataLeft(task) => tracing::warn!(
             task = task.name(),
             data_on = task.data_left_on.as_deref(),

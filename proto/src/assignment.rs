@@ -12,8 +12,11 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{PeerRecord, TunnelSpec};
-use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
+use crate::id::{
+    AttachmentId, CertificateId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
+};
 use crate::object::{Attachment, Config, Secret, Task};
+use crate::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use crate::spec::{EndpointMode, PortConfig};
 use crate::subnets::{Subnet, Subnets};
 use crate::volume::VolumeRecord;
@@ -37,6 +40,9 @@ pub enum AssignmentKey {
     /// The connection of a plain container on this node to a network.
     Attachment(AttachmentId),
     Volume(VolumeId),
+    Proxy,
+    Route(ServiceId),
+    Certificate(CertificateId),
 }
 
 /// The owner of an address on a network.
@@ -66,6 +72,10 @@ pub enum AssignmentItem {
     Attachment(Arc<Attachment>),
     /// Only for nodes with `Feature::Volumes`.
     Volume(VolumeRecord),
+    /// Only for nodes with `Feature::Routes`, as the next two items are.
+    Proxy(Arc<ProxyRecord>),
+    Route(Arc<RouteRecord>),
+    Certificate(Arc<CertificateRecord>),
 }
 
 impl AssignmentItem {
@@ -81,6 +91,11 @@ impl AssignmentItem {
             Self::Task(task) => AssignmentKey::Task(task.id),
             Self::Attachment(attachment) => AssignmentKey::Attachment(attachment.id),
             Self::Volume(record) => AssignmentKey::Volume(record.mark.id),
+            Self::Proxy(_) => AssignmentKey::Proxy,
+            Self::Route(record) => AssignmentKey::Route(record.service),
+            Self::Certificate(record) => {
+                AssignmentKey::Certificate(CertificateId::of(&record.host))
+            }
         }
     }
 }

@@ -1,21 +1,23 @@
 //! Requests that change the cluster. Every manager accepts them; followers forward them to the
 //! leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::autoscale::Step;
 use crate::backup::BackupRequest;
+use crate::certificate::CertificateRequest;
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use crate::image::{ImageReport, Tag};
 use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
     TaskStatus, TokenSpec, User, UserCa,
 };
-use crate::rollout::Steering;
+use crate::rollout::{Comparison, Steering, Verdict};
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
@@ -132,6 +134,11 @@ pub enum ControlRequest {
     },
     /// Removes the user with this name. Needs `Feature::Users`.
     RemoveUser(String),
+    /// Replaces the hosts that a deployer may route. Needs `Feature::Routes`.
+    GrantHosts {
+        user: String,
+        hosts: BTreeSet<String>,
+    },
     /// Connects a container to a network. Only the container's own node sends this request; it is
     /// not part of the user API. A repeated request returns the existing attachment with the new
     /// names.
@@ -169,6 +176,20 @@ pub enum ControlRequest {
     /// Gives the data of a volume up. Nothing is deleted on its node.
     ForgetVolume(VolumeId),
     Backups(BackupRequest),
+    /// Needs `Feature::Routes`, as the next two requests do.
+    Certificates(CertificateRequest),
+    /// Stores a verdict about the canaries of the update to `spec_version`. Not part of the user API.
+    JudgeCanaries {
+        id: ServiceId,
+        spec_version: u64,
+        verdict: Verdict,
+        comparison: Comparison,
+    },
+    /// Makes a step of the autoscaler, if the service still has the step's first number. Not part of the user API.
+    Autoscale {
+        id: ServiceId,
+        step: Step,
+    },
     /// The report of a node about its volumes. Not part of the user API.
     ReportVolumes {
         node: NodeId,

@@ -21,6 +21,7 @@ mod cluster;
 pub mod host;
 pub mod images;
 pub mod ports;
+pub mod routes;
 mod row;
 mod service;
 

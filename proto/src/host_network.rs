@@ -54,6 +54,9 @@ pub struct HostNetwork {
     pub tunnel_key: Option<PublicKey>,
     /// Ports of the routing mesh that the node leaves to their earlier user.
     pub taken_ports: BTreeSet<(Protocol, u16)>,
+    /// The reason why the node does not serve its routes, as text for users; empty if it does.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub proxy_error: String,
 }
 
 /// A fault of the data path between two nodes.

@@ -265,6 +265,8 @@ ids! {
     VolumeId,
     /// Id of the record of a service's backups. It follows from the name of the service.
     ProtectionId,
+    /// Id of the certificate of a routed host. It follows from the host.
+    CertificateId,
 }
 
 /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
@@ -291,6 +293,12 @@ impl VolumeId {
 impl ProtectionId {
     pub fn of(service: &str) -> Self {
         Self(hash(service))
+    }
+}
+
+impl CertificateId {
+    pub fn of(host: &str) -> Self {
+        Self(hash(host))
     }
 }
 

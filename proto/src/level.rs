@@ -105,6 +105,8 @@ pub enum Feature {
     Backups,
     /// Overlay networks get further subnets while tasks run, and take addresses back from lost nodes.
     Growth,
+    /// Services have routes with certificates, and their requests promote canaries and scale them.
+    Routes,
 }
 
 impl Feature {
@@ -151,7 +153,8 @@ impl Feature {
             | Self::ReturningNodes
             | Self::Volumes
             | Self::Backups
-            | Self::Growth => 4,
+            | Self::Growth
+            | Self::Routes => 4,
         }
     }
 

@@ -5,10 +5,12 @@
 //! I/O.
 
 pub mod assignment;
+pub mod autoscale;
 pub mod backup;
 pub mod bandwidth;
 pub mod boolean;
 pub mod cause;
+pub mod certificate;
 pub mod cluster_network;
 pub mod codec;
 pub mod compact;
@@ -29,7 +31,9 @@ pub mod object;
 pub mod packed;
 pub mod parts;
 pub mod platform;
+pub mod requests;
 pub mod rollout;
+pub mod route;
 pub mod size;
 pub mod sparse;
 pub mod spec;

@@ -94,6 +94,24 @@ pub enum Steering {
     RollBackToLastGood,
 }
 
+/// The requests that the canaries and the old tasks of an update got in the same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Comparison {
+    pub canary_requests: u64,
+    pub canary_errors: u64,
+    pub old_requests: u64,
+    pub old_errors: u64,
+}
+
+/// The conclusion from a [`Comparison`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    Wait,
+    Promote,
+    RollBack,
+}
+
 /// The result of deploying a spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -132,6 +150,9 @@ pub struct Revision {
     pub outcome: Outcome,
     /// Reason of a failure, as text for users.
     pub message: String,
+    /// `None` unless requests have decided about the revision's canaries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
 }
 
 /// A spec that a service has had before.

@@ -200,8 +200,17 @@ impl Lab {
 
     /// Returns the process ids of the host's shims.
     pub fn shims(&self, host: &str) -> anyhow::Result<Vec<u32>> {
+        self.processes(host, "shim")
+    }
+
+    /// Returns the process ids of the host's proxies. There are two while one hands over to the next.
+    pub fn proxies(&self, host: &str) -> anyhow::Result<Vec<u32>> {
+        self.processes(host, "proxy")
+    }
+
+    fn processes(&self, host: &str, verb: &str) -> anyhow::Result<Vec<u32>> {
         let folder = format!("/run/shoal-lab/{}/{host}/", self.name);
-        let said = run("pgrep", &["-f", &format!("shim .*{folder}")])?;
+        let said = run("pgrep", &["-f", &format!("{verb} .*{folder}")])?;
         Ok(said
             .out
             .lines()

@@ -38,6 +38,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-syntax",
         ],
     ),
+    ("shoal-acme", &["shoal-proto"]),
+    ("shoal-proxy", &["shoal-proto"]),
     ("shoal-wireguard", &[]),
     ("shoal-signature", &[]),
     (
@@ -124,6 +126,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-operations",
         &[
+            "shoal-acme",
             "shoal-backup",
             "shoal-advisory",
             "shoal-agent",
@@ -200,6 +203,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-executor",
         &[
+            "shoal-proxy",
             "shoal-backup",
             "shoal-proto",
             "shoal-kit",
@@ -215,6 +219,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal",
         &[
             "shoal-backup",
+            "shoal-proxy",
             "shoal-executor",
             "shoal-proto",
             "shoal-kit",
@@ -247,6 +252,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-fuzz",
         &[
+            "shoal-proxy",
             "shoal-copier",
             "shoal-kit",
             "shoal-compose",

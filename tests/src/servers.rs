@@ -32,10 +32,14 @@ pub fn restic() -> anyhow::Result<Vec<u8>> {
     root.finish()
 }
 
+pub fn nginx_program() -> anyhow::Result<String> {
+    Ok(format!("{}/usr/sbin/nginx", unpacked()?))
+}
+
 /// Returns an archive with `nginx`, but without a configuration.
 pub fn nginx() -> anyhow::Result<Vec<u8>> {
     let mut root = Root::default();
-    root.add_program(&format!("{}/usr/sbin/nginx", unpacked()?), "usr/sbin/nginx")?;
+    root.add_program(&nginx_program()?, "usr/sbin/nginx")?;
     entry(&mut root.tar, "var/lib/nginx/", b'5', 0o755, "", &[])?;
     root.finish()
 }

@@ -13,6 +13,7 @@ use shoal_operations::audit::AuditLog;
 use shoal_operations::backups::Backups;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
+use shoal_operations::requests::Counters;
 use shoal_operations::usage::services::Recorder;
 use tokio::sync::Notify;
 
@@ -67,6 +68,7 @@ pub struct Operations {
     pub backups: Arc<Backups>,
     pub exposure: Arc<Monitor>,
     pub policy: Checker,
+    pub requests: Counters,
     pub usage: Arc<Recorder>,
     /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
     /// may then have changed.

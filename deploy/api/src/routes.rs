@@ -8,8 +8,8 @@ use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    backups, cluster, jobs, join_tokens, logs, nodes, payloads, rollouts, services, stacks,
-    summary, tasks, users, volumes as cluster_volumes, why,
+    backups, cluster, http_routes, jobs, join_tokens, logs, nodes, payloads, rollouts, services,
+    stacks, summary, tasks, users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -49,6 +49,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(object_routes());
     routes.extend(task_routes());
     routes.extend(stack_routes());
+    routes.extend(proxy_routes());
     routes.extend(cluster_volume_routes());
     routes.extend(backup_routes());
     routes.extend(advisory_routes());
@@ -66,6 +67,14 @@ fn stack_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/stacks/{id}/deploy", ChangeStack => stacks::deploy),
         route!(POST "/shoal/v1/stacks/{id}/rollback", ChangeStack => stacks::roll_back),
         route!(GET "/shoal/v1/stacks/{id}/history", Read => stacks::history),
+    ]
+}
+
+fn proxy_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/routes", Read => http_routes::list),
+        route!(GET "/shoal/v1/routes/ca", Read => http_routes::local_authority),
+        route!(POST "/shoal/v1/routes/{host}/retry", RetryCertificate => http_routes::retry),
     ]
 }
 
@@ -269,6 +278,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/doctor", AdminRead => doctor::report),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),
+        route!(POST "/shoal/v1/users/{id}/route-hosts", Admin => users::change_hosts),
         route!(DELETE "/shoal/v1/users/{id}", Admin => users::remove),
         route!(GET "/shoal/v1/audit", AdminRead => audit::routes::list),
         route!(GET "/nodes", Read => nodes::list),

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod convert;
 pub(crate) mod find;
 mod gate;
+pub(crate) mod http_routes;
 pub(crate) mod info;
 pub(crate) mod jobs;
 pub(crate) mod join_tokens;

@@ -18,6 +18,7 @@ use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
 use super::refused::{self, RefusedArgs};
+use super::route::RouteArgs;
 use super::stack::StackArgs;
 use super::user::UserArgs;
 use super::{
@@ -102,6 +103,7 @@ enum TopCommand {
     Restart(lifecycle::StopArgs),
     Rm(lifecycle::RmArgs),
     Rmi(image::RmArgs),
+    Route(RouteArgs),
     Run(Box<run::RunArgs>),
     Save(image::SaveArgs),
     /// Manage secrets: sensitive data that only selected services can read
@@ -184,6 +186,7 @@ impl Cli {
             TopCommand::Pull(args) => args.run(context).await,
             TopCommand::Push(args) => args.run(context).await,
             TopCommand::Rmi(args) => args.run(context).await,
+            TopCommand::Route(args) => args.run(context).await,
             TopCommand::Save(args) => args.run(context).await,
             TopCommand::Service(args) => args.run(context).await,
             TopCommand::Swarm(args) => args.run(context).await,
@@ -247,6 +250,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
             "node",
             "service",
             "stack",
+            "route",
             "secret",
             "config",
             "user",

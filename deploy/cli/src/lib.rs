@@ -58,6 +58,7 @@ mod project;
 mod proxies;
 mod refresh;
 mod refused;
+mod route;
 mod scan;
 mod service;
 mod settings;

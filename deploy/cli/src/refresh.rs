@@ -31,12 +31,31 @@ impl RefreshFlags {
     where
         F: Future<Output = anyhow::Result<(Vec<Row>, Vec<String>)>>,
     {
+        let text = || async {
+            let (rows, warnings) = sample().await?;
+            Ok((self.render(listing, rows)?, warnings))
+        };
+        self.show_text(text).await
+    }
+
+    pub(crate) fn render(&self, listing: &Listing, rows: Vec<Row>) -> anyhow::Result<String> {
+        let text = listing.render(self.format.as_deref(), false, rows);
+        text.map_err(anyhow::Error::msg)
+    }
+
+    /// Returns whether the user has chosen no format of their own.
+    pub(crate) fn is_default_table(&self) -> bool {
+        matches!(self.format.as_deref(), None | Some("" | "table"))
+    }
+
+    /// Prints the text and the warnings of each sample.
+    pub(crate) async fn show_text<F>(&self, sample: impl Fn() -> F) -> anyhow::Result<()>
+    where
+        F: Future<Output = anyhow::Result<(String, Vec<String>)>>,
+    {
         loop {
             let next = Instant::now() + PERIOD;
-            let (rows, warnings) = sample().await?;
-            let text = listing
-                .render(self.format.as_deref(), false, rows)
-                .map_err(anyhow::Error::msg)?;
+            let (text, warnings) = sample().await?;
 
             if !self.no_stream && terminal::stdout_is_terminal() {
                 output::text("\x1b[H\x1b[J")?;

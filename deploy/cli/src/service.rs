@@ -13,6 +13,7 @@ pub(crate) mod progress;
 mod rebalance;
 mod references;
 mod rollback;
+mod routes;
 mod run;
 mod scale;
 mod scan;
@@ -29,6 +30,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{
     Distribution, Document, ImagePlatform, NetworkSummary, Platform, Service, ServiceSpec,
 };
+use shoal_proto::rollout::Hold;
 
 use super::client::{Filters, escape};
 use super::container::copy::CopyArgs;
@@ -300,15 +302,21 @@ impl PsArgs {
         let mut filters = Filters::parse(&self.flags.filter)?;
         let mut failures = Failures::default();
         let mut found = false;
+        let mut notes = Vec::new();
         for name in &self.services {
             if let Some(service) = failures.keep(context.service(name).await) {
                 filters.add("service", &service.id);
                 found = true;
+                // The list alone does not tell why some tasks have another version.
+                let update = service.update_status.iter();
+                let waiting = update.filter(|update| update.hold == Some(Hold::Canary));
+                notes.extend(waiting.map(|update| format!("{name}: {}", update.message)));
             }
         }
         if found {
             tasks::print(context, &self.flags, &filters).await?;
         }
+        notes.iter().for_each(output::note);
         failures.finish()
     }
 }

@@ -2,9 +2,10 @@
 
 mod create;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use jiff::Timestamp;
-use shoal_api_types::User;
+use serde_json::json;
+use shoal_api_types::{RouteHostsChange, User};
 
 use crate::client::escape;
 use crate::context::Context;
@@ -19,11 +20,12 @@ const LISTING: Listing = Listing {
         ("Name", "NAME"),
         ("Role", "ROLE"),
         ("Stacks", "STACKS"),
+        ("RouteHosts", "ROUTE HOSTS"),
         ("Expires", "EXPIRES"),
         ("CreatedAt", "CREATED AT"),
         ("ExpiresAt", "EXPIRES AT"),
     ],
-    table: "{{.Name}}\t{{.Role}}\t{{.Stacks}}\t{{.Expires}}",
+    table: "{{.Name}}\t{{.Role}}\t{{.Stacks}}\t{{.RouteHosts}}\t{{.Expires}}",
     quiet: "{{.Name}}",
 };
 
@@ -54,6 +56,24 @@ enum UserCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
+    /// Change the hosts that a deployer may route
+    #[command(
+        group = ArgGroup::new("change").required(true).multiple(true),
+        after_help = "Existing routes stay when their host is withdrawn.
+
+Example:
+  shoal user update --route-host-add '*.shop.example.com' --route-host-rm old.example.com ci"
+    )]
+    Update {
+        /// Grant a host, or all hosts below *.DOMAIN
+        #[arg(long, value_name = "HOST", value_delimiter = ',', group = "change")]
+        route_host_add: Vec<String>,
+        /// Withdraw a granted host or *.DOMAIN
+        #[arg(long, value_name = "HOST", value_delimiter = ',', group = "change")]
+        route_host_rm: Vec<String>,
+        /// Name of the user
+        name: String,
+    },
 }
 
 impl UserArgs {
@@ -74,6 +94,16 @@ impl UserArgs {
                 }
                 failures.finish()
             }
+            UserCommand::Update {
+                route_host_add: add,
+                route_host_rm: remove,
+                name,
+            } => {
+                let path = format!("{ROUTE}/{}/route-hosts", escape(&name));
+                let change = json!(RouteHostsChange { add, remove });
+                context.client.post(path).body(change).done().await?;
+                output::line(name)
+            }
         }
     }
 }
@@ -88,6 +118,7 @@ fn user_row(user: User, now: Timestamp) -> anyhow::Result<Row> {
         ("Name", user.name),
         ("Role", user.role),
         ("Stacks", Vec::from_iter(user.stacks).join(",")),
+        ("RouteHosts", Vec::from_iter(user.route_hosts).join(",")),
         ("Expires", human::expiry(user.expires_at.parse()?, now)),
         ("CreatedAt", user.created_at),
         ("ExpiresAt", user.expires_at),

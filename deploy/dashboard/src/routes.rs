@@ -16,6 +16,7 @@ const READS: &[&str] = &[
     "/shoal/v1/nodes/*/tasks",
     "/shoal/v1/nodes/*/usage",
     "/shoal/v1/nodes/*/volumes",
+    "/shoal/v1/routes",
     "/shoal/v1/services/*/history",
     "/shoal/v1/services/*/tasks",
     "/shoal/v1/services/*/usage",

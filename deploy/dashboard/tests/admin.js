@@ -25,6 +25,7 @@ await withDashboard(async ({ nextLink, open }) => {
   await scalesByKeyboard(page);
   await usesTheTerminalOnAnotherNode(page);
   await promotesAndRollsBack(page);
+  await showsARoute(page);
   await drainsAndActivates(page);
   await makesAJoinToken(page);
   await everyPageFitsAPhone(page);
@@ -131,6 +132,20 @@ async function makesAJoinToken(page) {
 }
 
 /** @param {Page} page */
+async function showsARoute(page) {
+  shoal("service create -d --name site --route site.test:80 --stop-signal KILL page:1 httpd -f");
+  await page.getByRole("link", { name: "Routes" }).click();
+  const routes = card(page, "All routes");
+  await see(routes, "https://site.test");
+  await see(routes, "1 of 1 ready");
+  await see(routes, /^Valid$/);
+
+  await routes.getByRole("link", { name: "site" }).click();
+  await see(card(page, "Routes"), "port 80");
+  await card(page, "Requests").locator("canvas").waitFor();
+}
+
+/** @param {Page} page */
 async function everyPageFitsAPhone(page) {
   const width = 375;
   const contents = {
@@ -140,6 +155,7 @@ async function everyPageFitsAPhone(page) {
     "services/web": card(page, "Memory").locator("canvas"),
     "services/web/history": card(page, "Revisions").getByText("page:2"),
     [`stacks/${encodeURIComponent(MARKUP)}`]: card(page, "Services").getByText("stuck"),
+    routes: card(page, "All routes").getByText("site.test"),
     nodes: card(page, "All nodes"),
     [`nodes/${shoal("node ls -q --filter name=w1")}`]: card(page, "Memory in use"),
     volumes: card(page, "All volumes").getByText("rows"),

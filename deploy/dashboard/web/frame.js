@@ -12,6 +12,7 @@ import { EventsPage } from "./pages/events.js";
 import { NodePage } from "./pages/node.js";
 import { nodesPage } from "./pages/nodes.js";
 import { OverviewPage } from "./pages/overview.js";
+import { RoutesPage } from "./pages/routes.js";
 import { SecurityPage } from "./pages/security.js";
 import { ServicePage } from "./pages/service.js";
 import { servicesPage } from "./pages/services.js";
@@ -27,6 +28,7 @@ const SECTIONS = [
   "overview",
   "services",
   "stacks",
+  "routes",
   "nodes",
   "volumes",
   "security",
@@ -84,6 +86,8 @@ function page(summary, section, id, tab) {
     }
     case "stacks":
       return h(StacksPage, { services: summary.Services, name: id });
+    case "routes":
+      return h(RoutesPage, null);
     case "nodes": {
       if (!id) return nodesPage(summary.Nodes);
       const node = summary.Nodes.find((one) => one.ID === id);

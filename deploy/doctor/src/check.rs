@@ -145,6 +145,14 @@ checks! {
     RESTORE_UNCONFIRMED = "restore-unconfirmed", Warning,
         "the cluster was restored from a target, and waits to be told that this is no rehearsal";
 
+    // Routes
+    ROUTE_TERMS = "route-terms", Error,
+        "a host gets no certificate until an admin agrees to the authority's terms";
+    ROUTE_CERTIFICATE = "route-certificate", Error,
+        "a host has no valid certificate, so its clients fail: remove the cause first";
+    ROUTE_RENEWAL = "route-renewal", Warning,
+        "the certificate of a host is still valid, but was not renewed: remove the cause first";
+
     // Services
     SERVICE_LOGS = "service-logs", Warning,
         "the logs of a service can fill the disk";

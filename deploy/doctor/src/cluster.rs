@@ -5,6 +5,7 @@ mod clocks;
 mod managers;
 mod passwords;
 mod paths;
+mod routes;
 mod services;
 mod stack_file;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use shoal_proto::time::Timestamp;
 pub use self::answer::{Answer, FailedDial};
 pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
+pub use self::routes::{CertificateFault, CertificateTrouble};
 pub use self::volumes::{VolumeFault, VolumeTrouble};
 use crate::certificate::Validity;
 use crate::check::{NETWORK_FULL, NODE_NOT_CHECKED};
@@ -48,6 +50,7 @@ pub struct Cluster {
     /// Whether the cluster's state goes to a backup target, whose own troubles are among those of the volumes.
     pub has_state_target: bool,
     pub volume_troubles: Vec<VolumeTrouble>,
+    pub certificate_troubles: Vec<CertificateTrouble>,
 }
 
 #[derive(Debug, Clone)]
@@ -136,6 +139,7 @@ impl Cluster {
         }));
         findings.extend(services::check(self));
         findings.extend(volumes::check(self));
+        findings.extend(self.certificate_troubles.iter().map(routes::check));
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
         Report::new(Scope::Cluster, Vec::from_iter(names), findings)

@@ -12,6 +12,8 @@ services:
     depends_on:
       greeter: {condition: service_healthy}
     deploy:
+      labels:
+        shoal.route: hello.test:80
       update_config: &rolling {parallelism: 2, order: start-first, monitor: 1s}
       rollback_config: *rolling
 

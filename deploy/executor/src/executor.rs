@@ -15,6 +15,7 @@ use shoal_proto::id::TaskId;
 use shoal_proto::object::{NodeDescription, Task};
 use shoal_proto::spec::{Platform, ResourceAmount};
 use shoal_proto::time::Timestamp;
+use shoal_proxy::Proxy;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::storage::copies::EngineVolumes;
@@ -26,7 +27,8 @@ pub struct Servers {
     /// Passes the streams of managers to the API.
     api: mpsc::Sender<ByteStream>,
     metrics_addr: Option<SocketAddr>,
-    pub(crate) backups: Arc<Worker>,
+    pub backups: Arc<Worker>,
+    pub proxy: Arc<Proxy>,
 }
 
 impl Servers {
@@ -34,6 +36,7 @@ impl Servers {
     pub fn new(
         metrics_addr: Option<SocketAddr>,
         backups: Arc<Worker>,
+        proxy: Arc<Proxy>,
     ) -> (Self, mpsc::Receiver<ByteStream>) {
         let (api, streams) = mpsc::channel(1);
         (
@@ -41,6 +44,7 @@ impl Servers {
                 api,
                 metrics_addr,
                 backups,
+                proxy,
             },
             streams,
         )

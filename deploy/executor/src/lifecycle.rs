@@ -36,7 +36,7 @@ pub fn start_agent(
     start: AgentStart,
 ) -> (AgentHandle, Arc<dyn Overlays>) {
     let entropy = start.options.entropy.clone();
-    let networks = Arc::new(Networks::new(engine, &start));
+    let networks = Arc::new(Networks::new(engine, &start, Arc::clone(&servers.proxy)));
     let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&start.identity)));
     let shared = Shared {
         engine: engine.clone(),
@@ -89,6 +89,8 @@ pub fn start_agent(
     tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
     let watching = Arc::clone(&networks.host).run(handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(watching));
+    let routes = Arc::clone(&networks.routes).run(Arc::clone(&networks.host));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(routes));
     let probes = probes::run(engine.clone(), handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(probes));
     tracker.spawn(stop.run_until_cancelled_owned(labels));
@@ -130,8 +132,14 @@ async fn follow_labels(engine: Engine, agent: AgentHandle) {
     }
 }
 
-/// Removes the containers of all tasks, and the cluster's networks. The cluster's volumes become plain ones.
-pub async fn remove_tasks(engine: &Engine) {
+/// Removes the containers of all tasks, the proxy, and the cluster's networks. The cluster's volumes become plain ones.
+pub async fn remove_tasks(engine: &Engine, servers: &Servers) {
+    if let Err(failure) = servers.proxy.stop().await {
+        tracing::warn!(
+            error = failure.message,
+            "cannot stop the proxy of the routes"
+        );
+    }
     engine.leave_cluster_networks().await;
     let tasks = engine.list_task_containers().into_iter();
     let removals = tasks.map(async |container| {

@@ -4,6 +4,7 @@ pub(crate) mod attachments;
 mod contacts;
 pub(crate) mod host_network;
 pub(crate) mod probes;
+pub(crate) mod routes;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,10 +17,12 @@ use shoal_engine::network::ClusterNetworkState;
 use shoal_node::machine::AgentStart;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proxy::Proxy;
 use tokio::sync::watch;
 
 use self::attachments::{Held, HeldAttachments};
 use self::host_network::HostWatch;
+use self::routes::Routes;
 
 /// Driver and name of each cluster network that this node knows.
 pub(crate) type NetworkNames = BTreeMap<NetworkId, (String, String)>;
@@ -31,6 +34,7 @@ pub(crate) struct Networks {
     data_path_addr: Mutex<IpAddr>,
     data_path_port: u16,
     pub(crate) host: Arc<HostWatch>,
+    pub(crate) routes: Arc<Routes>,
     /// The last state of the cluster networks. Locked while a state is applied.
     view: tokio::sync::Mutex<Option<Arc<NetworkView>>>,
     names: Mutex<NetworkNames>,
@@ -40,13 +44,16 @@ pub(crate) struct Networks {
 }
 
 impl Networks {
-    pub(crate) fn new(engine: &Engine, start: &AgentStart) -> Self {
+    pub(crate) fn new(engine: &Engine, start: &AgentStart, proxy: Arc<Proxy>) -> Self {
+        let controller = engine.networks().controller().clone();
+        let node_id = start.identity.node_id();
         Self {
             engine: engine.clone(),
-            node_id: start.identity.node_id(),
+            node_id,
             data_path_addr: Mutex::new(start.data_path_addr),
             data_path_port: start.data_path_port,
-            host: HostWatch::new(engine.networks().controller().clone(), start),
+            host: HostWatch::new(controller.clone(), start),
+            routes: Arc::new(Routes::new(proxy, controller, node_id)),
             view: tokio::sync::Mutex::default(),
             names: Mutex::default(),
             held: watch::Sender::new(None),
@@ -80,7 +87,9 @@ impl Networks {
     pub(crate) async fn set_view(&self, view: Arc<NetworkView>) -> Result<(), Failure> {
         let mut last = self.view.lock().await;
         *last = Some(Arc::clone(&view));
-        self.apply(&view).await
+        let applied = self.apply(&view).await;
+        self.routes.view.send_replace(Some(view));
+        applied
     }
 
     async fn apply(&self, view: &NetworkView) -> Result<(), Failure> {

@@ -402,7 +402,7 @@ impl Controller for TaskController {
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {
         if let Some(found) = self.found() {
-            open_requests::wait(&self.task, found.pid).await;
+            open_requests::wait(&self.task, found.pid, &self.shared.networks.routes).await;
         }
         let stopped = self.stop().await?;
         self.shared.engine.containers().delivered(&self.id).await;

@@ -127,7 +127,7 @@ fn bears(pid: u32, marks: &Marks) -> bool {
     is_server_of(&bytes, &marks.run_folder)
 }
 
-/// Returns whether the arguments are those of a shim, a companion or a daemon of the lab. Clients do
+/// Returns whether the arguments are those of a shim, a companion, a proxy or a daemon of the lab. Clients do
 /// not count, although their arguments can contain the run folder as part of the socket's path.
 fn is_server_of(arguments: &[u8], run_folder: &str) -> bool {
     if run_folder.is_empty() {
@@ -148,7 +148,7 @@ fn is_server_of(arguments: &[u8], run_folder: &str) -> bool {
         })
         .unwrap_or_default();
     let verb = words.get(1).map(String::as_str).unwrap_or_default();
-    let serves = ["shim", "companion", "daemon"].contains(&verb)
+    let serves = ["shim", "companion", "proxy", "daemon"].contains(&verb)
         || ["dockerd", "containerd"].contains(&program.as_str())
         || program.starts_with("containerd-shim");
     serves

@@ -5,6 +5,7 @@
 mod anonymous;
 mod digest;
 mod external;
+mod own_certificates;
 mod survey;
 mod volume_options;
 
@@ -66,6 +67,7 @@ impl Admission {
         // A caller without the right must not make the manager load images. Nor may it get a plan, which would tell
         // whether a guess matches the secret of another stack.
         check_change(caller, &manager.local(), &mut request)?;
+        own_certificates::check(&manager.local(), &request, manager.now())?;
         let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
 

@@ -9,7 +9,9 @@ use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
 use shoal_manager_core::incident::{Fact, Incident, incidents};
 use shoal_node::control::NodeControl;
-use shoal_proto::object::{Node, Task, Volume};
+use shoal_proto::autoscale::Step;
+use shoal_proto::object::{Node, Service, Task, Volume};
+use shoal_proto::rollout::{Comparison, Verdict};
 use tokio::sync::Notify;
 
 use crate::tasks::volume_names;
@@ -70,7 +72,19 @@ fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
         Incident::Created(object) => ("create", object, Vec::new()),
         Incident::Updated(object, facts) => ("update", object, facts),
         Incident::Removed(object) => ("remove", object, Vec::new()),
+        Incident::CertificateIssued(record, issued) => {
+            let until = ("expires", issued.not_after.to_string());
+            return Some(of_certificate("issue", &record.host, until));
+        }
+        Incident::CertificateFailed(record, failure) => {
+            let error = ("error", failure.message.clone());
+            return Some(of_certificate("fail", &record.host, error));
+        }
         Incident::DataLeft(task) => return data_left(task),
+        Incident::Autoscaled(service, step) => return Some(autoscaled(service, step)),
+        Incident::CanariesJudged(service, verdict, seen) => {
+            return Some(judged(service, verdict, seen));
+        }
         Incident::VolumeMoveStarted(volume) => return Some(of_volume("move-start", volume, None)),
         Incident::VolumeMoved(volume) => return Some(of_volume("move", volume, None)),
         Incident::VolumeMoveFailed(volume, reason) => {
@@ -98,6 +112,17 @@ fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
         id,
         attributes,
     })
+}
+
+fn of_certificate(action: &'static str, host: &str, detail: (&str, String)) -> ClusterEvent {
+    let mut attributes = name_only(host);
+    attributes.insert(detail.0.to_owned(), detail.1);
+    ClusterEvent {
+        kind: "certificate",
+        action,
+        id: host.to_owned(),
+        attributes,
+    }
 }
 
 fn attribute(fact: Fact<'_>, suffix: &str) -> Option<(String, String)> {
@@ -133,6 +158,49 @@ fn data_left(task: &Task) -> Option<ClusterEvent> {
     })
 }
 
+fn autoscaled(service: &Service, step: &Step) -> ClusterEvent {
+    let details = [
+        ("replicas.old", step.from.to_string()),
+        ("replicas.new", step.to.to_string()),
+        ("reason", step.reason.clone()),
+    ];
+    of_service("autoscale", service, details)
+}
+
+fn judged(service: &Service, verdict: Verdict, seen: Comparison) -> ClusterEvent {
+    let action = match verdict {
+        Verdict::Wait => "canary-wait",
+        Verdict::Promote => "canary-promote",
+        Verdict::RollBack => "canary-rollback",
+    };
+    let details = [
+        ("canary.requests", seen.canary_requests),
+        ("canary.errors", seen.canary_errors),
+        ("old.requests", seen.old_requests),
+        ("old.errors", seen.old_errors),
+    ];
+    of_service(
+        action,
+        service,
+        details.map(|(key, count)| (key, count.to_string())),
+    )
+}
+
+fn of_service<const N: usize>(
+    action: &'static str,
+    service: &Service,
+    details: [(&str, String); N],
+) -> ClusterEvent {
+    let mut attributes = name_only(&service.spec.name);
+    attributes.extend(details.map(|(key, value)| (key.to_owned(), value)));
+    ClusterEvent {
+        kind: "service",
+        action,
+        id: service.id.to_string(),
+        attributes,
+    }
+}
+
 /// The id is the name, as in Docker's events of volumes.
 fn of_volume(action: &'static str, volume: &Volume, error: Option<&str>) -> ClusterEvent {
     let mut attributes = name_only(&volume.name);
@@ -163,7 +231,7 @@ fn node_name(node: &Node) -> &str {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::Event;
-    use shoal_proto::object::{Secret, Service, UpdateState, UpdateStatus};
+    use shoal_proto::object::{Secret, UpdateState, UpdateStatus};
     use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec};
 
     use super::*;

@@ -8,6 +8,7 @@ mod change;
 pub mod confinement;
 pub mod ownership;
 mod ports;
+mod routes;
 #[cfg(test)]
 mod testing;
 

@@ -6,5 +6,7 @@
 
 mod history;
 pub mod nodes;
+mod rates;
+pub mod requests;
 pub mod services;
 pub mod tasks;

@@ -66,6 +66,6 @@ impl Machine for RealMachine {
     }
 
     fn remove_tasks(&self) -> BoxFuture<'_, ()> {
-        shoal_executor::remove_tasks(&self.engine).boxed()
+        shoal_executor::remove_tasks(&self.engine, &self.servers).boxed()
     }
 }

@@ -1,8 +1,8 @@
 //! Prometheus metrics at `--metrics-addr`.
 //!
 //! ## Design notes
-//! Each series has one source, so that sums need no care. A node reports its own usage and that of its tasks. The
-//! leader reports the state of the cluster.
+//! Each series has one source, so that sums need no care. A node reports its own usage, that of its tasks, and the
+//! requests that it has received. The leader reports the state of the cluster.
 
 mod backups;
 mod cluster;
@@ -11,6 +11,7 @@ mod dockerd;
 mod exposure;
 mod page;
 mod restarts;
+mod routes;
 mod usage;
 
 use std::convert::Infallible;
@@ -23,11 +24,13 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use shoal_api::Operations;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
 use shoal_node::Node;
 use shoal_node::control::NodeControl;
 use shoal_operations::exposure::Monitor;
+use shoal_operations::requests::Counters;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +48,7 @@ struct Sources {
     engine: Engine,
     node: Node,
     exposure: Arc<Monitor>,
+    requests: Counters,
     restarts: Arc<Restarts>,
 }
 
@@ -61,14 +65,15 @@ pub(crate) fn start(
     listener: Option<TcpListener>,
     engine: &Engine,
     node: &Node,
-    exposure: &Arc<Monitor>,
+    operations: &Operations,
     shutdown: &CancellationToken,
 ) {
     if let Some(listener) = listener {
         let sources = Sources {
             engine: engine.clone(),
             node: node.clone(),
-            exposure: Arc::clone(exposure),
+            exposure: Arc::clone(&operations.exposure),
+            requests: Arc::clone(&operations.requests),
             restarts: Arc::default(),
         };
         let counting = Arc::clone(&sources.restarts).follow(node.clone());
@@ -154,6 +159,7 @@ async fn render(sources: &Sources) -> anyhow::Result<String> {
     let mut page = Page::default();
     dockerd::add(&mut page, &sources.engine, &sources.node).await;
     usage::add(&mut page, &sources.engine, sources.node.status().node_addr).await;
+    routes::add_requests(&mut page, &sources.requests).await;
     let Some(leader) = sources
         .node
         .running_manager()
@@ -169,6 +175,7 @@ async fn render(sources: &Sources) -> anyhow::Result<String> {
     let rendering = tokio::task::spawn_blocking(move || {
         cluster::add(&mut page, &leader.local(), &members, &restarts);
         exposure::add(&mut page, &leader.local(), &exposure, leader.now());
+        routes::add_certificates(&mut page, &leader.local(), leader.now());
         page.0
     });
     Ok(rendering.await?)

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use shoal_api::{NodeControl, Operations};
-use shoal_backup::Worker;
 use shoal_engine::Engine;
+use shoal_executor::Servers;
 use shoal_node::Node;
 use shoal_operations::admission::Admission;
 use shoal_operations::advisories::{Advisories, AdvisoryStore};
 use shoal_operations::audit::AuditLog;
 use shoal_operations::backups::Backups;
-use shoal_operations::events;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
 use shoal_operations::tags::Answers;
+use shoal_operations::{certificates, decisions, events};
 use tokio_util::sync::CancellationToken;
 
 /// The caller runs the writer of the audit log, which has to outlast the last request.
@@ -22,9 +22,11 @@ pub(super) fn start(
     engine: &Engine,
     node: &Node,
     store: Arc<AdvisoryStore>,
-    worker: Arc<Worker>,
+    servers: &Servers,
     shutdown: &CancellationToken,
 ) -> Operations {
+    let worker = Arc::clone(&servers.backups);
+    let proxy = Arc::clone(&servers.proxy);
     let node: Arc<dyn NodeControl> = Arc::new(node.clone());
     let advisories = Arc::new(Advisories::new(store, engine.clone(), Arc::clone(&node)));
     let policy = Checker {
@@ -48,6 +50,10 @@ pub(super) fn start(
         exposure: Arc::new(Monitor::new(engine.clone(), Arc::clone(&advisories))),
         advisories,
         policy,
+        requests: Arc::new(move || {
+            let proxy = Arc::clone(&proxy);
+            async move { proxy.counts().await }.boxed()
+        }),
         usage: Arc::default(),
         membership_changed: Arc::default(),
     };
@@ -55,9 +61,13 @@ pub(super) fn start(
     for work in [
         worker.run().boxed(),
         Arc::clone(&parts.backups).keep_schedules().boxed(),
+        certificates::run(Arc::clone(&node)).boxed(),
         Arc::clone(&parts.advisories).run().boxed(),
         Arc::clone(&parts.exposure).run(Arc::clone(&node)).boxed(),
-        Arc::clone(&parts.usage).run(engine.clone()).boxed(),
+        Arc::clone(&parts.usage)
+            .run(engine.clone(), Arc::clone(&parts.requests))
+            .boxed(),
+        decisions::run(Arc::clone(&node)).boxed(),
         events::run(engine.clone(), node, Arc::clone(&parts.membership_changed)).boxed(),
     ] {
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(work));

@@ -515,6 +515,24 @@ impl NetworkController {
         self.core.state.lock().mesh.taken()
     }
 
+    /// Returns the address by which programs of the host reach an address of the routing mesh.
+    pub fn mesh_address(&self, addr: std::net::Ipv4Addr) -> IpAddr {
+        self.core.mesh.address(addr)
+    }
+
+    /// Listens on this node's own address in the routing mesh, which only other nodes can reach. Returns `None` if the node
+    /// is not connected, or if the port has a listener.
+    pub async fn listen_on_mesh(
+        &self,
+        port: u16,
+    ) -> Result<Option<std::net::TcpListener>, Failure> {
+        self.run(move |core| {
+            let _applying = core.applying.lock();
+            core.mesh.listen(&core.host, port)
+        })
+        .await
+    }
+
     /// Returns the addresses of the host that lie in any of the scopes.
     pub async fn host_addresses(
         &self,

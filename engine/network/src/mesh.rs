@@ -17,7 +17,8 @@ mod router;
 mod scopes;
 pub(super) mod way_back;
 
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -169,6 +170,24 @@ impl Mesh {
             None => Router::open(&router_path(host))?,
         };
         work(known.insert(router)).map(Some)
+    }
+
+    /// Listens on this node's own address in the mesh. Returns `None` if the node is not connected, or if the port has a
+    /// listener.
+    pub(super) fn listen(&self, host: &Host, port: u16) -> Result<Option<TcpListener>> {
+        let Some(addr) = self.applied.lock().as_ref().map(|own| own.addr.addr()) else {
+            return Ok(None);
+        };
+
+        let bind = || TcpListener::bind((addr, port));
+        let failed = || NetworkError::io(format!("listen on port {port} of the routing mesh"));
+        let in_router = self.with_router(host, |router| {
+            router.namespace().enter(bind).map_err(failed())
+        })?;
+        match in_router.map_or_else(|| host.enter(bind), Ok)? {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
+            bound => bound.map(Some).map_err(failed()),
+        }
     }
 
     /// Notices whether an earlier daemon has connected the host without a router.

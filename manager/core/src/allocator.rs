@@ -24,7 +24,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::Network;
-use shoal_proto::spec::{PortConfig, PublishMode};
+use shoal_proto::spec::{PortConfig, PublishMode, ServiceSpec};
 use shoal_proto::subnets::Subnets;
 
 use crate::draft::Draft;
@@ -59,6 +59,11 @@ pub(crate) fn is_managed(network: &Network) -> bool {
 /// Returns whether a port is published on the routing mesh.
 pub(crate) fn uses_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|port| port.mode == PublishMode::Ingress)
+}
+
+/// Returns whether the tasks of a service need an address on the routing mesh.
+pub(crate) fn needs_mesh(spec: &ServiceSpec) -> bool {
+    !spec.routes.is_empty() || uses_ingress(&spec.endpoint.ports)
 }
 
 /// Returns for each subnet the first and the last address that can be allocated.

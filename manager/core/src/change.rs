@@ -17,10 +17,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::backup::Protection;
+use shoal_proto::certificate::Certificate;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
-    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProtectionId, SecretId,
-    ServiceId, StackId, TaskId, VolumeId,
+    AttachmentId, CertificateId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProtectionId,
+    SecretId, ServiceId, StackId, TaskId, VolumeId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
@@ -50,6 +51,7 @@ pub enum Object {
     Stack(Arc<Stack>),
     Volume(Arc<Volume>),
     Protection(Arc<Protection>),
+    Certificate(Arc<Certificate>),
 }
 
 impl Object {
@@ -68,6 +70,7 @@ impl Object {
             Self::Stack(stack) => ObjectKey::Stack(stack.id()),
             Self::Volume(volume) => ObjectKey::Volume(volume.id),
             Self::Protection(record) => ObjectKey::Protection(record.id()),
+            Self::Certificate(record) => ObjectKey::Certificate(record.id()),
         }
     }
 
@@ -86,6 +89,7 @@ impl Object {
             Self::Stack(stack) => &stack.meta,
             Self::Volume(volume) => &volume.meta,
             Self::Protection(record) => &record.meta,
+            Self::Certificate(record) => &record.meta,
         }
     }
 }
@@ -105,8 +109,20 @@ macro_rules! into_object {
     )*};
 }
 into_object!(
-    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage, Stack,
-    Volume, Protection
+    Cluster,
+    Node,
+    Service,
+    Task,
+    Network,
+    Secret,
+    Config,
+    Attachment,
+    Tag,
+    KeptImage,
+    Stack,
+    Volume,
+    Protection,
+    Certificate
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -124,6 +140,7 @@ pub enum ObjectKey {
     Stack(StackId),
     Volume(VolumeId),
     Protection(ProtectionId),
+    Certificate(CertificateId),
 }
 
 impl ObjectKey {
@@ -143,6 +160,7 @@ impl ObjectKey {
             Self::Stack(_) => "stack",
             Self::Volume(_) => "volume",
             Self::Protection(_) => "record of backups",
+            Self::Certificate(_) => "certificate",
         }
     }
 }
@@ -162,6 +180,7 @@ impl std::fmt::Display for ObjectKey {
             Self::KeptImage(id) => write!(f, "image {id}"),
             Self::Stack(id) => write!(f, "stack {id}"),
             Self::Volume(id) => write!(f, "volume {id}"),
+            Self::Certificate(id) => write!(f, "certificate {id}"),
             Self::Protection(id) => write!(f, "record of backups {id}"),
         }
     }

@@ -12,11 +12,13 @@
 
 mod attachment;
 mod backups;
+mod certificates;
 mod cluster;
 mod image;
 mod node;
 mod outage;
 mod report;
+mod requests;
 mod resource;
 mod root;
 mod service;
@@ -144,26 +146,23 @@ pub fn plan_request(
     context: Context<'_>,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
+    let now = context.now;
     match request {
-        ControlRequest::CreateService(spec) => service::create(store, spec, ids, context.now),
+        ControlRequest::CreateService(spec) => service::create(store, spec, ids, now),
         ControlRequest::UpdateService { id, version, spec } => {
-            service::update(store, *id, *version, spec, context.now)
+            service::update(store, *id, *version, spec, now)
         }
         ControlRequest::RollbackService { id, version } => {
-            service::roll_back(store, *id, *version, context.now)
+            service::roll_back(store, *id, *version, now)
         }
-        ControlRequest::RunJob { id, replace } => {
-            service::run_job(store, *id, *replace, context.now)
-        }
+        ControlRequest::RunJob { id, replace } => service::run_job(store, *id, *replace, now),
         ControlRequest::SteerService { id, steering } => {
-            steering::steer(store, *id, *steering, context.now)
+            steering::steer(store, *id, *steering, now)
         }
         ControlRequest::RemoveService(id) => service::remove(store, *id),
-        ControlRequest::DeployStack(request) => stack::deploy(store, request, ids, context.now),
-        ControlRequest::RollbackStack { name, to } => {
-            stack::roll_back(store, name, *to, ids, context.now)
-        }
-        ControlRequest::RemoveStack(name) => stack::remove(store, name, context.now),
+        ControlRequest::DeployStack(request) => stack::deploy(store, request, ids, now),
+        ControlRequest::RollbackStack { name, to } => stack::roll_back(store, name, *to, ids, now),
+        ControlRequest::RemoveStack(name) => stack::remove(store, name, now),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),
         ControlRequest::AddSubnets { id, subnets } => resource::add_subnets(store, *id, subnets),
@@ -188,30 +187,37 @@ pub fn plan_request(
             id,
             deadline,
             keeps_volumes,
-        } => steering::drain(store, *id, *deadline, *keeps_volumes, context.now),
-        ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
+        } => steering::drain(store, *id, *deadline, *keeps_volumes, now),
+        ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, now),
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),
-        ControlRequest::CreateJoinToken { digest, spec } => {
-            token::create(store, digest, spec, context.now)
-        }
+        ControlRequest::CreateJoinToken { digest, spec } => token::create(store, digest, spec, now),
         ControlRequest::RemoveJoinToken(id) => token::remove(store, id),
         ControlRequest::CreateUser { user, ca } => user::create(store, user, ca),
         ControlRequest::RemoveUser(name) => user::remove(store, name),
+        ControlRequest::GrantHosts { user, hosts } => user::grant_hosts(store, user, hosts),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
-        ControlRequest::MoveVolume { id, to } => {
-            mover::start(store, *id, *to, context.now).map(done)
-        }
+        ControlRequest::MoveVolume { id, to } => mover::start(store, *id, *to, now).map(done),
         ControlRequest::CancelVolumeMove(id) => mover::cancel(store, *id).map(done),
         ControlRequest::UseVolume { name, node } => decide::choose(store, name, *node).map(done),
         ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
-        ControlRequest::Backups(request) => backups::plan(store, request, context.now).map(done),
+        ControlRequest::Backups(request) => backups::plan(store, request, now).map(done),
+        ControlRequest::Certificates(request) => certificates::plan(store, request, now).map(done),
+        ControlRequest::JudgeCanaries {
+            id,
+            spec_version,
+            verdict,
+            comparison,
+        } => requests::judge(store, *id, *spec_version, *verdict, *comparison, now).map(done),
+        ControlRequest::Autoscale { id, step } => {
+            requests::autoscale(store, *id, step, now).map(done)
+        }
         ControlRequest::ReportVolumes { node, report } => {
             Ok(done(volumes::report::changes(store, *node, report)))
         }
         ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
-        ControlRequest::Report(reports) => Ok(report::changes(store, reports, context.now)),
+        ControlRequest::Report(reports) => Ok(report::changes(store, reports, now)),
     }
 }
 

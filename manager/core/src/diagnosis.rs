@@ -7,6 +7,7 @@
 //! Slots with the same trouble share one finding. Logs and the output of health checks are not in the store: a finding
 //! only names the task whose node has them.
 
+mod certificates;
 mod failure;
 mod finding;
 mod service;
@@ -60,6 +61,7 @@ impl Diagnosis {
             ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job_summary(case),
         };
 
+        findings.extend(certificates::findings(case));
         let mut findings = finding::merge(findings);
         for finding in &mut findings {
             if finding.kind == Kind::NoNode && finding.exclusions.is_empty() {

@@ -1,5 +1,6 @@
 //! Tells whether a service is going forward, going back or waiting, and in which order its slots replace tasks.
 
+use crate::allocator::needs_mesh;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::object::{Service, UpdateState};
 use shoal_proto::rollout::Hold;
@@ -42,10 +43,25 @@ pub(crate) fn hold(service: &Service) -> Option<Hold> {
 pub(crate) fn canaries(service: &Service) -> Option<u64> {
     let status = service.update_status.as_ref()?;
     let is_unfinished = matches!(status.state, UpdateState::Updating | UpdateState::Paused);
-    service
-        .spec
-        .canaries
-        .filter(|_| is_unfinished && !status.is_promoted)
+    wanted_canaries(&service.spec).filter(|_| is_unfinished && !status.is_promoted)
+}
+
+/// Returns the number of canaries in each update. Automatic promotion implies one.
+pub(crate) fn wanted_canaries(spec: &ServiceSpec) -> Option<u64> {
+    spec.canaries.or(spec.promotes_itself.then_some(1))
+}
+
+/// Returns whether requests will decide about the canaries. A failure or a user's pause suspends that.
+pub(crate) fn awaits_verdict(service: &Service) -> bool {
+    service.spec.promotes_itself
+        && canaries(service).is_some()
+        && (!is_paused(service) || hold(service) == Some(Hold::Canary))
+}
+
+/// Returns whether a verdict about the canaries will come soon, so that a command can wait for it.
+pub fn is_comparing(service: &Service) -> bool {
+    let status = service.update_status.as_ref();
+    awaits_verdict(service) && status.is_some_and(|status| status.comparison.is_none())
 }
 
 /// Returns whether an update or a rollback runs or is paused.
@@ -70,7 +86,12 @@ pub(crate) fn has_failed(service: &Service) -> bool {
 
 /// Returns whether two specs differ in a way that may replace tasks.
 pub(crate) fn changes_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    old.task != new.task || old.endpoint != new.endpoint
+    old.task != new.task || changes_endpoint(old, new)
+}
+
+/// Returns whether tasks need other ports, or an address on the routing mesh for their first route.
+pub(crate) fn changes_endpoint(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.endpoint != new.endpoint || needs_mesh(new) && !needs_mesh(old)
 }
 
 /// Returns whether restarts and new slots have to get an older spec, because the current one must not spread yet.

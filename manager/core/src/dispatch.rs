@@ -20,6 +20,7 @@ mod backends;
 mod contents;
 mod message;
 mod record;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod touched;
@@ -68,6 +69,7 @@ fn own_data(store: &Store, node: NodeId) -> (AssignmentSet, BTreeSet<NetworkId>)
             .map(AssignmentItem::Attachment),
     );
     put.extend(crate::volumes::records(store, node).map(AssignmentItem::Volume));
+    put.extend(routes::records(store, node));
     let needs = Needs::of(store, node);
     put.extend(
         needs
@@ -328,6 +330,7 @@ impl Hub {
         }
 
         self.payloads(&touched, &mut per_node);
+        self.routes(old, events, &mut per_node);
         per_node
     }
 
@@ -440,6 +443,18 @@ impl Hub {
                 .or_default()
                 .own
                 .insert(AssignmentKey::Attachment(id), item);
+        }
+    }
+
+    fn routes(&self, old: &Store, events: &[&Event], per_node: &mut BTreeMap<NodeId, Difference>) {
+        let Some(changes) = routes::Changes::between(old, &self.store, events) else {
+            return;
+        };
+        for node in self.sequences.keys() {
+            let items = changes.of_node(*node);
+            if !items.is_empty() {
+                per_node.entry(*node).or_default().own.extend(items);
+            }
         }
     }
 

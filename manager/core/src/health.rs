@@ -42,6 +42,7 @@ pub enum Condition {
     RollingBack,
     RolledBack,
     MoveFailed,
+    NeedsCertificate,
     // Jobs
     Scheduled,
     Running,
@@ -79,6 +80,7 @@ impl Condition {
             Self::Unprotected => ("unprotected", Urgency::Warn),
             Self::Unconfirmed => ("unconfirmed", Urgency::Warn),
             Self::MoveFailed => ("move failed", Urgency::Warn),
+            Self::NeedsCertificate => ("needs certificate", Urgency::Warn),
             Self::Healthy => ("healthy", Urgency::Good),
             Self::Stopped => ("stopped", Urgency::Idle),
             Self::Starting => ("starting", Urgency::Busy),

@@ -1,9 +1,14 @@
 //! Tells what a change of the store means to users. Events, the log and the metrics only format the result.
 
+mod certificates;
+mod decisions;
 mod lifecycle;
 
+use shoal_proto::autoscale::Step;
 use shoal_proto::cause::Cause;
+use shoal_proto::certificate::{Certificate, Issued, Setback};
 use shoal_proto::object::{Node, NodeState, Service, Task, Volume};
+use shoal_proto::rollout::{Comparison, Verdict};
 use shoal_proto::task_state::TaskState;
 
 pub use self::lifecycle::Fact;
@@ -20,12 +25,17 @@ pub enum Incident<'a> {
     /// Has the old and the new value of each fact that differs; none if only other settings have changed.
     Updated(&'a Object, Vec<(Fact<'a>, Fact<'a>)>),
     Removed(&'a Object),
+    CertificateIssued(&'a Certificate, &'a Issued),
+    CertificateFailed(&'a Certificate, &'a Setback),
     NodeDown(&'a Node),
     NodeSuspect(&'a Node),
     NodeReadyAgain(&'a Node),
     /// The text is the reason, as in the next incident.
     UpdateFailed(&'a Service, &'a str),
     RebalanceFailed(&'a Service, &'a str),
+    Autoscaled(&'a Service, &'a Step),
+    /// A wait for requests is told once, although its figures change.
+    CanariesJudged(&'a Service, Verdict, Comparison),
     /// The task is new, or has another state or error.
     TaskChanged(&'a Task),
     /// The task has ended by itself, and its restart policy asks for a replacement.
@@ -51,10 +61,13 @@ pub fn incidents(change: &Event) -> impl Iterator<Item = Incident<'_>> {
     let particular = match (&change.before, &change.after) {
         (Some(Object::Task(old)), Some(Object::Task(new))) => of_task(Some(old), new),
         (None, Some(Object::Task(new))) => of_task(None, new),
+        (old, Some(Object::Certificate(new))) => [certificates::of(old.as_ref(), new), None, None],
         (Some(Object::Node(old)), Some(Object::Node(new))) => [of_node(old, new), None, None],
-        (Some(Object::Service(old)), Some(Object::Service(new))) => {
-            [of_rebalance(old, new), of_update(old, new), None]
-        }
+        (Some(Object::Service(old)), Some(Object::Service(new))) => [
+            of_rebalance(old, new),
+            of_update(old, new),
+            decisions::incident(old, new),
+        ],
         (Some(Object::Volume(old)), Some(Object::Volume(new))) => [of_volume(old, new), None, None],
         _ => [None, None, None],
     };

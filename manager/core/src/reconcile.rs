@@ -120,11 +120,11 @@ fn nodes_for_ingress(store: &Store, dirty: &Dirty) -> Vec<NodeId> {
     let publishes = |id: &ServiceId| {
         store
             .service(*id)
-            .is_some_and(|service| !service.spec.endpoint.ports.is_empty())
+            .is_some_and(|service| allocator::needs_mesh(&service.spec))
     };
     if !dirty.networks.is_empty() || dirty.services.iter().any(publishes) {
         store.nodes().map(|node| node.id).collect()
-    } else if dirty.capacity && store.has_published_ports() {
+    } else if dirty.capacity && store.is_mesh_needed() {
         // A released address may serve a node that has found the mesh full.
         let waiting = store.nodes().filter(|node| node.ingress_address.is_none());
         waiting

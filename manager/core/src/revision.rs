@@ -1,5 +1,6 @@
 //! Gives a service another spec, by an update or a rollback, and keeps the history of its specs.
 
+mod bounds;
 mod history;
 mod proven;
 
@@ -12,12 +13,13 @@ use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
-use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished};
+use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished, wanted_canaries};
 use crate::slot::Source;
 use crate::store::Store;
 use crate::{job, validate};
-pub(crate) use history::is_same;
+pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};
+pub(crate) use history::{is_same, with_comparison};
 pub(crate) use proven::beyond_previous;
 
 /// The occasion of a rollback, which also names its target.
@@ -70,7 +72,7 @@ pub(crate) fn first(store: &Store, id: ServiceId, spec: ServiceSpec, now: Timest
     let mut service = Service {
         id,
         rebalance,
-        spec,
+        spec: bounds::bounded(spec, None),
         spec_version: 1,
         image_since: now,
         ..Service::default()
@@ -88,7 +90,7 @@ pub(crate) fn check_growth(
 ) -> Result<(), Failure> {
     if let ServiceMode::Replicated { replicas: old } = service.spec.mode
         && let ServiceMode::Replicated { replicas: new } = spec.mode
-        && let Some(allowed) = canaries(service).and(spec.canaries)
+        && let Some(allowed) = canaries(service).and(wanted_canaries(spec))
         && new > old.max(allowed)
         && Source::of_empty_slots(store, service, now) == Source::Current
     {
@@ -159,11 +161,13 @@ pub(crate) fn update(
         Difference::Tasks => false,
     };
     updated.update_status.take_if(|_| !keeps_status);
-    // A client that has changed the number of canaries must not take the old wait for the new one.
+    // A client that has changed the settings of canaries must not take the old wait for the new one.
     if let Some(status) = &mut updated.update_status
         && status.hold == Some(Hold::Canary)
-        && updated.spec.canaries != service.spec.canaries
+        && (updated.spec.canaries != service.spec.canaries
+            || updated.spec.promotes_itself != service.spec.promotes_itself)
     {
+        status.comparison = None;
         status.state = UpdateState::Updating;
         status.hold = None;
         "update resumed".clone_into(&mut status.message);
@@ -246,6 +250,11 @@ fn target(
                 "service {id} does not have a previous spec"
             )));
         }
+    };
+    // An earlier number of replicas says nothing about the present load.
+    let spec = match scales_itself(&spec) || scales_itself(&service.spec) {
+        true => keeping_replicas(&spec, &service.spec),
+        false => spec,
     };
     let Err(failure) = validate::service_update(service, &spec, store) else {
         return Ok(spec);

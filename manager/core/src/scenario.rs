@@ -26,6 +26,7 @@ mod replicated;
 mod requests;
 mod restart;
 mod rollout;
+mod routes;
 mod settings;
 mod silence;
 mod standby;

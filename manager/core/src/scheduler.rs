@@ -108,10 +108,13 @@ fn needs_of(store: &Store, task: &Task) -> Needs {
     let is_encrypted = networks
         .clone()
         .any(|id| crate::encryption::tunnel_of(store, id).is_some());
+    let service = store.service(task.service_id);
+    let is_routed = service.is_some_and(|service| !service.spec.routes.is_empty());
     let features = networks
         .filter_map(|id| store.network(id)?.needed_feature())
         .chain(is_encrypted.then_some(Feature::Encryption))
-        .chain(has_templates.then_some(Feature::TemplateLanguage));
+        .chain(has_templates.then_some(Feature::TemplateLanguage))
+        .chain(is_routed.then_some(Feature::Routes));
     Needs {
         feature: features.max_by_key(|feature| feature.level()),
         ..Needs::of(task)

@@ -26,6 +26,7 @@ mod index;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
+mod routes;
 mod snapshot;
 mod stacks;
 mod stop_delay;
@@ -40,11 +41,12 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::backup::Protection;
-use shoal_proto::id::ProtectionId;
+use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{
     AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
     VolumeId,
 };
+use shoal_proto::id::{CertificateId, ProtectionId};
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
     Attachment, Cluster, Config, Network, Node, Secret, Service, Task, Volume,
@@ -95,6 +97,7 @@ pub struct Store {
     former_homes: OrdMap<StackId, Vec<FormerHomes>>,
     tags: OrdMap<ImageNameId, Arc<Tag>>,
     protections: OrdMap<ProtectionId, Arc<Protection>>,
+    certificates: OrdMap<CertificateId, Arc<Certificate>>,
     kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
     stacks: OrdMap<StackId, Arc<Stack>>,
     /// Index of the objects with the label of a stack.
@@ -435,9 +438,9 @@ impl Store {
         self.index.ports.range(range).map(|((_, port), _)| *port)
     }
 
-    /// Returns whether any service publishes a port on the routing mesh.
-    pub fn has_published_ports(&self) -> bool {
-        !self.index.ports.is_empty()
+    /// Returns whether any service has a published port or a route on the routing mesh.
+    pub fn is_mesh_needed(&self) -> bool {
+        !self.index.ports.is_empty() || self.has_routes()
     }
 
     /// Returns the network with this VXLAN identifier.
@@ -492,6 +495,9 @@ impl Store {
             ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
             ObjectKey::Stack(id) => self.stacks.get(&id).cloned().map(Object::Stack),
             ObjectKey::Volume(id) => self.volumes.get(&id).cloned().map(Object::Volume),
+            ObjectKey::Certificate(id) => {
+                self.certificates.get(&id).cloned().map(Object::Certificate)
+            }
             ObjectKey::Protection(id) => self.protections.get(&id).cloned().map(Object::Protection),
         }
     }

@@ -1,5 +1,6 @@
 //! A small cluster for tests: a store, the planner of a leader, and simulated agents.
 
+pub(crate) mod load;
 mod volumes;
 
 use std::collections::BTreeMap;

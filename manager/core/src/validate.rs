@@ -7,6 +7,8 @@ mod host;
 mod level;
 mod network;
 mod node_local;
+mod requests;
+mod routes;
 mod service;
 mod subnets;
 
@@ -125,6 +127,7 @@ pub fn node(spec: &NodeSpec) -> Result<(), Failure> {
 }
 
 pub fn cluster(spec: &ClusterSpec) -> Result<(), Failure> {
+    routes::routing(&spec.routing)?;
     if spec.heartbeat_period < Duration::from_millis(100)
         || spec.heartbeat_period > Duration::from_secs(3600)
     {

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
-use super::images;
 use super::row::{Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
+use super::{images, routes};
 use crate::bandwidth::Rate;
 use crate::boolean;
 use crate::encryption::DEFAULT_PORT;
@@ -26,7 +26,14 @@ pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const VOLUME_BANDWIDTH: &str = "shoal.volume-bandwidth";
 
 impl Extended for ClusterSpec {
-    const GROUPS: &'static [Group<Self>] = &[NODES, UPGRADES, NETWORKS, VOLUMES, images::GROUP];
+    const GROUPS: &'static [Group<Self>] = &[
+        NODES,
+        UPGRADES,
+        NETWORKS,
+        routes::CLUSTER,
+        VOLUMES,
+        images::GROUP,
+    ];
 
     fn labels(&self) -> &Labels {
         &self.labels
@@ -34,8 +41,9 @@ impl Extended for ClusterSpec {
 }
 
 /// The settings that stay if an update omits their labels. SDKs send only the labels that their
-/// caller names, which must not switch encryption, the image policy or `follow` off, nor let the level rise.
-pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[UPGRADES, NETWORKS, VOLUMES, images::GROUP];
+/// caller names, which must not switch encryption, renewals, the image policy or `follow` off, nor let the level rise.
+pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] =
+    &[UPGRADES, NETWORKS, routes::CLUSTER, VOLUMES, images::GROUP];
 
 const NODES: Group<ClusterSpec> = Group {
     heading: "Nodes",

@@ -104,6 +104,11 @@ pub trait Extended: Clone + PartialEq + 'static {
 
     fn labels(&self) -> &Labels;
 
+    /// Returns the fault in an invalid value, for settings whose grammar is too large for one sentence.
+    fn cause_of_refusal(_label: &str, _text: &str) -> Option<String> {
+        None
+    }
+
     fn extensions() -> impl Iterator<Item = &'static Extension<Self>> {
         Self::GROUPS.iter().flat_map(|group| group.rows)
     }
@@ -125,8 +130,10 @@ pub trait Extended: Clone + PartialEq + 'static {
             if let Some(text) = self.labels().get(*label).cloned()
                 && (row.set)(&mut self, text.trim()).is_none()
             {
+                let cause = Self::cause_of_refusal(label, &text);
+                let cause = cause.unwrap_or_else(|| format!("expected {values}"));
                 return Err(Failure::invalid(format!(
-                    "invalid value {text:?} of {label}: expected {values}"
+                    "invalid value {text:?} of {label}: {cause}"
                 )));
             }
         }

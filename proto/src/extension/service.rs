@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::row::{Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
-use super::{backups, host, ports};
+use super::{backups, host, ports, routes};
 use crate::job::{Missed, Overlap};
 use crate::level::Feature;
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
@@ -25,6 +25,7 @@ impl Extended for ServiceSpec {
         STORAGE,
         backups::GROUP,
         UPDATES,
+        routes::SERVICE,
         ports::GROUP,
         NAMES,
         JOBS,
@@ -33,6 +34,10 @@ impl Extended for ServiceSpec {
 
     fn labels(&self) -> &Labels {
         &self.labels
+    }
+
+    fn cause_of_refusal(label: &str, text: &str) -> Option<String> {
+        (label == routes::ROUTE).then(|| crate::route::parse_routes(text).err())?
     }
 }
 
@@ -202,7 +207,6 @@ fn set_wait_for_port(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     Some(())
 }
 
-/// The limit stays below the ten minutes for which an update lets a new task wait for the room of the old one.
 fn set_dns_tasks(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     spec.lists_starting_tasks = match text.to_ascii_lowercase().as_str() {
         "healthy" => false,
@@ -212,6 +216,7 @@ fn set_dns_tasks(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     Some(())
 }
 
+/// The limit stays below the ten minutes for which an update lets a new task wait for the room of the old one.
 fn set_stop_delay(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let time = parse_duration(text)?;
     let time_ms = NonZeroU32::new(time.as_millis().try_into().ok()?);

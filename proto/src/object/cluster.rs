@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::backup::Target;
+use crate::certificate::RouteKeys;
 use crate::id::{ClusterId, NodeId};
 use crate::level::Feature;
 use crate::spec::{AddressPools, ClusterSpec, VolumeAffinity};
@@ -53,6 +54,8 @@ pub struct Cluster {
     pub first_level: u32,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backup_targets: BTreeMap<String, Target>,
+    #[serde(skip_serializing_if = "RouteKeys::is_empty")]
+    pub route_keys: RouteKeys,
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
+use crate::autoscale::Step;
 use crate::id::{NetworkId, ServiceId};
 use crate::job::JobStatus;
-use crate::rollout::{FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
+use crate::rollout::{Comparison, FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -95,6 +96,9 @@ pub struct UpdateStatus {
     /// Whether the update may go beyond its canaries.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_promoted: bool,
+    /// The figures behind the last verdict about the canaries; `None` if there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -140,6 +144,9 @@ pub struct Service {
     /// `None` if the service was never rebalanced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
+    /// The last step of the autoscaler; `None` if it has made none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autoscaled: Option<Box<Step>>,
 }
 
 impl Service {

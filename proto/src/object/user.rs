@@ -37,6 +37,9 @@ pub struct UserSpec {
     pub role: UserRole,
     /// Names of a deployer's stacks; empty for the other roles.
     pub stacks: BTreeSet<String>,
+    /// Patterns of the hosts that a deployer may route, see [`is_within`](crate::route::is_within).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub hosts: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

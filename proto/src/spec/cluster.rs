@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::service::LogDriver;
 use super::{ImagePolicy, Labels};
 use crate::encryption::EncryptionSpec;
+use crate::route::RoutingSpec;
 
 /// Settings of the whole cluster (`docker swarm init` and `docker swarm update`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,8 @@ pub struct ClusterSpec {
     pub encryption: EncryptionSpec,
     #[serde(skip_serializing_if = "ImagePolicy::is_default")]
     pub image_policy: ImagePolicy,
+    #[serde(skip_serializing_if = "RoutingSpec::is_default")]
+    pub routing: RoutingSpec,
 }
 
 impl Default for ClusterSpec {
@@ -83,6 +86,7 @@ impl Default for ClusterSpec {
             excluded_subnets: Vec::new(),
             encryption: EncryptionSpec::default(),
             image_policy: ImagePolicy::default(),
+            routing: RoutingSpec::default(),
         }
     }
 }

@@ -11,10 +11,12 @@ use super::Labels;
 use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
+use crate::autoscale::Autoscale;
 use crate::backup::BackupSpec;
 use crate::image::DigestSource;
 use crate::job::Schedule;
 use crate::platform::go_architecture;
+use crate::route::Route;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -64,6 +66,13 @@ pub struct ServiceSpec {
     pub stop_delay_ms: Option<NonZeroU32>,
     #[serde(skip_serializing_if = "BackupSpec::is_default")]
     pub backup: BackupSpec,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    /// Whether the errors of the canaries' requests promote an update or roll it back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub promotes_itself: bool,
+    #[serde(skip_serializing_if = "Autoscale::is_default")]
+    pub autoscale: Autoscale,
 }
 
 /// The rule that determines the number of tasks in a service.

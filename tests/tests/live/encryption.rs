@@ -84,13 +84,13 @@ impl Connection {
 }
 
 /// Records the packets on the link of a host.
-struct Recording {
+pub(crate) struct Recording {
     tcpdump: Child,
     path: String,
 }
 
 impl Recording {
-    fn start(lab: &Lab, host: &str) -> anyhow::Result<Self> {
+    pub(crate) fn start(lab: &Lab, host: &str) -> anyhow::Result<Self> {
         let path = format!("{}/wire", lab.dir());
         let line = format!("-Z root -i eth0 --immediate-mode -B 32768 -s 9000 -Uw {path}");
         let mut tcpdump = command("tcpdump", &Vec::from_iter(line.split(' ')));
@@ -99,7 +99,7 @@ impl Recording {
         Ok(Self { tcpdump, path })
     }
 
-    fn has(&self, text: &str) -> anyhow::Result<bool> {
+    pub(crate) fn has(&self, text: &str) -> anyhow::Result<bool> {
         Ok(String::from_utf8_lossy(&std::fs::read(&self.path)?).contains(text))
     }
 

@@ -81,6 +81,8 @@ fn prometheus_finds_the_nodes_and_sees_their_tasks() -> anyhow::Result<()> {
     let limits =
         "--constraint node.hostname==w1 --limit-cpu 0.05 --limit-memory 32m --reserve-memory 16m";
     lab.service("m1", "busy", limits, &["sh", "-c", "while :; do :; done"])?;
+    let route = "--replicas 0 -l shoal.route=site.test:80";
+    lab.service("m1", "site", route, &["true"])?;
     lab.service("m1", "crash", "--restart-delay 2s", &["false"])?;
     lab.service(
         "m1",
@@ -101,6 +103,7 @@ fn prometheus_finds_the_nodes_and_sees_their_tasks() -> anyhow::Result<()> {
         "shoal_service_restarts_total{service='crash',reason='exited'} > 0",
         "sum(shoal_service_restarts_total{service!='crash'}) == 0",
         "shoal_task_restarts{service='crash',slot='1'} > 0",
+        "count(shoal_route_request_duration_seconds_count{service='site'}) == 2",
         "ALERTS{alertname='ShoalServiceDown',service='crash'}",
         "ALERTS{alertname='ShoalJobFailed',service='job',alertstate='firing'}",
     ] {

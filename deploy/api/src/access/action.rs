@@ -29,6 +29,8 @@ pub(crate) enum Action {
     ChangeSecret,
     ChangeConfig,
     ChangeVolume,
+    /// Orders the certificate of a host again. Admission checks that a stack of the deployer routes the host.
+    RetryCertificate,
     /// Reaches the processes, files or ports of the task.
     EnterTask,
     /// Needs the right of [`Self::EnterTask`] but enters nothing, such as a new size of an exec's terminal.
@@ -67,6 +69,7 @@ impl Action {
             | Self::ChangeSecret
             | Self::ChangeConfig
             | Self::ChangeVolume
+            | Self::RetryCertificate
             | Self::EnterTask
             | Self::InspectTask => UserRole::Deployer,
             Self::AdminRead | Self::Admin => UserRole::Admin,
@@ -120,6 +123,7 @@ fn check_object(
         | Action::ReadLogs
         | Action::ResolveImage
         | Action::ListBackups
+        | Action::RetryCertificate
         | Action::Create => (text.to_owned(), Ok(())),
         Action::AdminRead | Action::Admin => {
             (text.to_owned(), Err(Refusal::needs(UserRole::Admin)))

@@ -23,14 +23,15 @@ const FOR_VIEWERS: &str = "
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
     GET /shoal/v1/volumes /shoal/v1/volumes/{name} /shoal/v1/nodes/{id}/volumes
     GET /shoal/v1/backup-targets /shoal/v1/volumes/{name}/standby
-    GET /shoal/v1/scan /shoal/v1/exposure
+    GET /shoal/v1/scan /shoal/v1/exposure /shoal/v1/routes /shoal/v1/routes/ca
     GET /shoal/v1/targets/{name} /shoal/v1/usage/tasks /shoal/v1/usage/nodes
     GET /shoal/v1/nodes/{id}/usage /shoal/v1/services/{id}/usage /shoal/v1/services/{id}/why
     GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";
 
 const FOR_DEPLOYERS: &str = "
     GET /distribution/{name...}/json /shoal/v1/signatures /shoal/v1/backups
-    POST /services/create /networks/create /secrets/create /configs/create";
+    POST /services/create /networks/create /secrets/create /configs/create
+    POST /shoal/v1/routes/{host}/retry";
 
 const FOR_THE_OWN_DEPLOYER: &str = "
     DELETE /shoal/v1/stacks/{id} /services/{id} /networks/{id...} /secrets/{id} /configs/{id}

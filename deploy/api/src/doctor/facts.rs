@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::Validity;
 use shoal_doctor::cluster::{
-    Cluster, Manager, Node, Outcome, Overlay, Service, VolumeFault, VolumeTrouble,
+    CertificateFault, CertificateTrouble, Cluster, Manager, Node, Outcome, Overlay, Service,
+    VolumeFault, VolumeTrouble,
 };
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
+use shoal_manager_core::certificates::State;
 use shoal_manager_core::health::{BackupFault, BackupTrouble, DataFault, DataTrouble};
+use shoal_manager_core::routes::{Issuer, issuer};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::{constraint, encryption};
 use shoal_proto::id::NodeId;
@@ -43,6 +46,9 @@ impl View {
                 .map(|one| self.service(&one.spec))
                 .collect(),
             volume_troubles: self.volume_troubles(),
+            certificate_troubles: (self.store.routed_hosts())
+                .filter_map(|host| self.certificate_trouble(host))
+                .collect(),
             ..Cluster::default()
         };
 
@@ -59,6 +65,26 @@ impl View {
             cluster.data_path_port = stored.pools.data_path_port;
         }
         cluster
+    }
+
+    fn certificate_trouble(&self, host: &str) -> Option<CertificateTrouble> {
+        let status = shoal_operations::certificates::status(&self.store, host, self.now)?;
+        let fault = match status.state {
+            State::NeedsTerms => CertificateFault::Terms,
+            State::Own if !status.message.is_empty() => CertificateFault::NotRenewed,
+            State::Failing if self.now < status.not_after => CertificateFault::NotRenewed,
+            State::Failing | State::Expired => CertificateFault::Invalid,
+            State::Own | State::Valid | State::Pending => return None,
+        };
+        Some(CertificateTrouble {
+            host: host.to_owned(),
+            fault,
+            detail: status.message,
+            owner: match issuer(&self.store, host)? {
+                Issuer::Own(service, _) => Some(service.spec.name.clone()),
+                Issuer::Local | Issuer::Acme => None,
+            },
+        })
     }
 
     fn volume_troubles(&self) -> Vec<VolumeTrouble> {

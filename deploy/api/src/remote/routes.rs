@@ -47,6 +47,8 @@ fn router() -> Router<Context> {
         route!(GET "/stats", Read => usage::measure_tasks),
         route!(GET "/usage", Read => usage::measure_node),
         route!(GET "/services/{id}/usage", Read => usage::recall_service),
+        route!(GET "/services/{id}/requests", Read => usage::recall_requests),
+        route!(GET "/requests", Read => usage::count_requests),
     ])
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn all<'a>(
         .collect())
 }
 
-fn service<'a>(store: &'a Store, name: &str) -> Option<&'a Arc<Service>> {
+pub(crate) fn service<'a>(store: &'a Store, name: &str) -> Option<&'a Arc<Service>> {
     match name.len() < SHORTEST_ID {
         true => store.service_by_name(name),
         false => find::service(store, name).ok(),

@@ -1,12 +1,12 @@
 //! The routes about the usage of nodes, services and tasks. Each question has a second route, which answers a manager.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_manager_core::store::Store;
 use shoal_operations::tasks::is_live;
 use shoal_operations::usage;
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::Task;
 
 use crate::context::Context;
@@ -40,11 +40,30 @@ pub(crate) async fn of_service(context: Arc<Context>, request: Request) -> Answe
 }
 
 pub(crate) async fn recall_service(context: Arc<Context>, request: Request) -> Answer {
-    let service = request
-        .id()
-        .parse()
-        .map_err(|_| ApiError::invalid("invalid service id"))?;
-    json(&context.operations.usage.share(service))
+    json(&context.operations.usage.share(service_id(request.id())?))
+}
+
+pub(crate) async fn recall_requests(context: Arc<Context>, request: Request) -> Answer {
+    let service = service_id(request.id())?;
+    json(&context.operations.usage.share_of_requests(service))
+}
+
+/// Tells a manager the counters of this node's proxy: those of the named services, or else all.
+pub(crate) async fn count_requests(context: Arc<Context>, request: Request) -> Answer {
+    let named = request.query.all("service");
+    let named = named.iter().map(|text| service_id(text));
+    let named: BTreeSet<_> = named.collect::<Result<_, _>>()?;
+
+    let mut counts = (context.operations.requests)().await?;
+    counts
+        .services
+        .retain(|id, _| named.is_empty() || named.contains(id));
+    json(&counts)
+}
+
+fn service_id(text: &str) -> Result<ServiceId, ApiError> {
+    text.parse()
+        .map_err(|_| ApiError::invalid("invalid service id"))
 }
 
 pub(crate) async fn of_tasks(context: Arc<Context>, request: Request) -> Answer {
@@ -53,7 +72,26 @@ pub(crate) async fn of_tasks(context: Arc<Context>, request: Request) -> Answer 
     let wants_all = request.query.flag("all");
     let tasks = selected(&cluster, &targets, wants_all)?;
     let manager = cluster.manager();
-    json(&usage::tasks::collect(manager, &cluster, tasks, targets.is_empty(), wants_all).await)
+    let routed = routed(&cluster, &targets, &tasks);
+    let is_whole = targets.is_empty();
+    json(&usage::tasks::collect(manager, &cluster, tasks, routed, is_whole, wants_all).await)
+}
+
+/// Returns the selected services that have routes. Requests arrive also for a service without tasks.
+fn routed(
+    store: &Store,
+    targets: &[String],
+    tasks: &BTreeMap<TaskId, &Arc<Task>>,
+) -> BTreeSet<ServiceId> {
+    let named = targets
+        .iter()
+        .filter_map(|text| target::service(store, text));
+    let mut selected = BTreeSet::from_iter(named.map(|service| service.id));
+    selected.extend(tasks.values().map(|task| task.service_id));
+
+    let all = store.routed_services().map(|service| service.id);
+    all.filter(|id| targets.is_empty() || selected.contains(id))
+        .collect()
 }
 
 pub(crate) async fn measure_tasks(context: Arc<Context>, request: Request) -> Answer {

@@ -87,6 +87,12 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),
         changes: None,
+        comparison: record.comparison.map(|seen| model::CanaryComparison {
+            canary_requests: seen.canary_requests,
+            canary_errors: seen.canary_errors,
+            old_requests: seen.old_requests,
+            old_errors: seen.old_errors,
+        }),
     };
 
     let mut all = Vec::from_iter(

@@ -1,5 +1,6 @@
 //! Routes of users. Docker has no such routes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -7,6 +8,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{User, UserRole, UserSpec};
+use shoal_proto::route::parse_host;
 
 use super::access::Cluster;
 use super::cluster::no_cluster;
@@ -25,6 +27,7 @@ fn user_json(user: &User) -> model::User {
         name: user.spec.name.clone(),
         role: user.spec.role.as_str().to_owned(),
         stacks: user.spec.stacks.clone(),
+        route_hosts: user.spec.hosts.clone(),
         created_at: user.created_at.to_string(),
         expires_at: user.expires_at.to_string(),
     }
@@ -39,6 +42,11 @@ fn role(name: &str) -> Result<UserRole, ApiError> {
     }
 }
 
+fn hosts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<BTreeSet<String>, ApiError> {
+    let parse = |text: &String| parse_host(text).map_err(ApiError::invalid);
+    texts.into_iter().map(parse).collect()
+}
+
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let body: model::UserRequest = request.json_without_nulls().await?;
     request.record.name_object(&body.name);
@@ -48,6 +56,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         name: body.name,
         role: role(&body.role)?,
         stacks: body.stacks,
+        hosts: hosts(&body.route_hosts)?,
     };
 
     let cluster = Cluster::open(&context).await?;
@@ -78,6 +87,40 @@ pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
     json(&users)
 }
 
+pub(crate) async fn change_hosts(context: Arc<Context>, mut request: Request) -> Answer {
+    let change: model::RouteHostsChange = request.json_without_nulls().await?;
+    let cluster = Cluster::open(&context).await?;
+    // A leader of an older release could not read the request.
+    cluster.require(Feature::Routes, "a host for routes")?;
+
+    let name = request.id();
+    let users = &cluster.cluster().ok_or_else(no_cluster)?.users;
+    let user = users.iter().find(|user| user.spec.name == name);
+    let user = user.ok_or_else(|| ApiError::not_found(format!("user {name} not found")))?;
+
+    let grant = ControlRequest::GrantHosts {
+        user: name.to_owned(),
+        hosts: changed_hosts(&user.spec, &change)?,
+    };
+    cluster.submit(&request.caller, grant).await?;
+    Ok(no_content())
+}
+
+/// Fails if a removal names no grant, because the admin would believe that the host is withdrawn.
+fn changed_hosts(
+    user: &UserSpec,
+    change: &model::RouteHostsChange,
+) -> Result<BTreeSet<String>, ApiError> {
+    let removed = hosts(&change.remove)?;
+    if let Some(host) = removed.difference(&user.hosts).next() {
+        return Err(ApiError::invalid(format!(
+            "{host} is not among the hosts of user {}: see `shoal user ls`",
+            user.name
+        )));
+    }
+    Ok(&(&user.hosts - &removed) | &hosts(&change.add)?)
+}
+
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     cluster.require(Feature::Users, "a user")?;
@@ -100,6 +143,24 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_granted_pattern_can_be_withdrawn() {
+        let user = UserSpec {
+            hosts: ["*.a.test".to_owned(), "b.test".to_owned()].into(),
+            ..UserSpec::default()
+        };
+        let change = |add: &str, remove: &str| {
+            let change = model::RouteHostsChange {
+                add: vec![add.to_owned()],
+                remove: vec![remove.to_owned()],
+            };
+            changed_hosts(&user, &change).map(Vec::from_iter)
+        };
+        assert_eq!(change("C.test.", "B.test").unwrap(), ["*.a.test", "c.test"]);
+        assert!(change("c.test", "www.a.test").is_err());
+        assert!(change("c.test/path", "b.test").is_err());
+    }
 
     #[test]
     fn a_role_has_no_default() {

@@ -53,6 +53,19 @@ pub struct Revision {
     pub spec: ServiceSpec,
     /// The differences from the revision before; `None` for the oldest one, and from daemons up to 0.3.
     pub changes: Option<Vec<SpecChange>>,
+    /// `None` unless requests have decided about the revision's canaries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<CanaryComparison>,
+}
+
+/// The requests that the canaries and the old tasks of an update got in the same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CanaryComparison {
+    pub canary_requests: u64,
+    pub canary_errors: u64,
+    pub old_requests: u64,
+    pub old_errors: u64,
 }
 
 impl Revision {

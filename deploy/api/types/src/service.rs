@@ -208,6 +208,9 @@ pub struct UpdateStatus {
     /// The reason of a pause without a failure. Docker lacks this member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
+    /// Whether requests will soon promote the canaries or roll them back. Docker lacks this member.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_comparing: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -15,18 +15,49 @@ pub struct TaskTarget {
     pub node: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct TaskStats {
     pub task: TaskTarget,
     /// The answer of `/containers/{id}/stats`; `null` for a task that was not measured.
     pub stats: Value,
+    /// The attempts at this task; `None` if its service has no routes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<RequestRates>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The routed requests in a span of time, summed over the serving nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RequestRates {
+    pub per_second: f64,
+    pub errors_per_second: f64,
+    /// Mean number of open requests.
+    pub open: f64,
+    /// Time until the head of the answer, estimated from a histogram. This and the next two are `None` without requests.
+    pub median_seconds: Option<f64>,
+    pub p95_seconds: Option<f64>,
+    pub p99_seconds: Option<f64>,
+}
+
+/// The requests of a routed service, as its clients saw them.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceRequests {
+    pub name: String,
+    pub requests: RequestRates,
+    /// This and the next number count from the start of each node's proxy.
+    pub total_requests: u64,
+    pub total_errors: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClusterStats {
     pub tasks: Vec<TaskStats>,
+    /// The selected services that have routes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<ServiceRequests>,
     /// One for each node that has not answered.
     pub warnings: Vec<String>,
 }
@@ -38,7 +69,7 @@ pub struct ServiceUsage {
     pub interval_seconds: u64,
     /// The oldest first.
     pub points: Vec<UsagePoint>,
-    /// One for each node with tasks that has not answered.
+    /// One for each node that has tasks or serves the routes, and has not answered.
     pub warnings: Vec<String>,
 }
 
@@ -53,6 +84,9 @@ pub struct UsagePoint {
     pub memory_bytes: u64,
     pub received_bytes_per_second: f64,
     pub sent_bytes_per_second: f64,
+    /// `None` if the service has no routes, or no serving node has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<RequestRates>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -11,6 +11,9 @@ pub struct UserRequest {
     pub name: String,
     pub role: String,
     pub stacks: BTreeSet<String>,
+    /// Hosts, or patterns such as `*.example.com`, that a deployer may route. Older daemons refuse the member.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub route_hosts: BTreeSet<String>,
     /// Validity period in nanoseconds; `None` for a year.
     #[serde(rename = "TTL")]
     pub ttl: Option<i64>,
@@ -24,8 +27,17 @@ pub struct User {
     pub name: String,
     pub role: String,
     pub stacks: BTreeSet<String>,
+    pub route_hosts: BTreeSet<String>,
     pub created_at: String,
     pub expires_at: String,
+}
+
+/// Changes the hosts that a deployer may route. Removals come first.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct RouteHostsChange {
+    pub add: Vec<String>,
+    pub remove: Vec<String>,
 }
 
 /// A new user, and the contents of its context apart from the private key.

@@ -20,6 +20,7 @@ pub(super) fn assign(flag: Arg) -> Arg {
         "generic" | "limit" | "memory" | "oom" | "reserve" | "ulimit" => "Resources",
         "health" | "restart" | "stop" => "Health, restarts and stops",
         "force" | "update" => "Updates",
+        "route" => "Routes",
         "rollback" => "Rollbacks",
         "cap" | "sysctl" => "Devices and privileges",
         _ if name == "max-concurrent" => "Jobs",

@@ -1,7 +1,7 @@
 //! The `service history` command.
 
 use clap::Args;
-use shoal_api_types::Revision;
+use shoal_api_types::{CanaryComparison, Revision};
 
 use super::steer::path;
 use crate::context::Context;
@@ -15,12 +15,27 @@ const LISTING: Listing = Listing {
         ("CreatedAt", "CREATED AT"),
         ("Image", "IMAGE"),
         ("Outcome", "OUTCOME"),
+        ("FailedRequests", "FAILED REQUESTS"),
         ("Changes", "CHANGES"),
         ("Error", "ERROR"),
     ],
     table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.Changes}}\t{{.Error}}",
     quiet: "{{.Revision}}",
 };
+
+/// The listing for a service whose requests have decided about canaries.
+const WITH_REQUESTS: Listing = Listing {
+    table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.FailedRequests}}\t\
+        {{.Changes}}\t{{.Error}}",
+    ..LISTING
+};
+
+fn failed_requests(seen: CanaryComparison) -> String {
+    format!(
+        "{}/{} (old {}/{})",
+        seen.canary_errors, seen.canary_requests, seen.old_errors, seen.old_requests
+    )
+}
 
 /// List the last ten specs of a service, with their changes and outcomes
 #[derive(Debug, Args)]
@@ -48,6 +63,8 @@ impl HistoryArgs {
         // Daemons up to 0.3 send only the specs.
         Revision::add_changes(&mut revisions);
 
+        let has_figures = revisions.iter().any(|one| one.comparison.is_some());
+        let listing = if has_figures { WITH_REQUESTS } else { LISTING };
         let mut rows = Vec::new();
         for revision in revisions {
             let changes = revision.changes.iter().flatten();
@@ -64,11 +81,15 @@ impl HistoryArgs {
                     self.shorten(revision.spec.task_template.image(), 60),
                 ),
                 ("Outcome", revision.outcome),
+                (
+                    "FailedRequests",
+                    revision.comparison.map(failed_requests).unwrap_or_default(),
+                ),
                 ("Changes", self.shorten(&changed, 80)),
                 ("Error", self.shorten(&revision.message, 30)),
             ]));
         }
-        LISTING.print(self.format.as_deref(), self.quiet, rows)
+        listing.print(self.format.as_deref(), self.quiet, rows)
     }
 
     /// Cuts each digest in a text to its first digits, and then the text to `width`.

@@ -5,6 +5,7 @@ use serde_json::json;
 use shoal_api_types::{PortConfig, Service, ServiceSpec, ServiceStatus};
 use shoal_proto::extension::ports::{PUBLISH_ON, PublishOn};
 
+use super::routes;
 use crate::client::Filters;
 use crate::context::Context;
 use crate::human::short_id;
@@ -153,7 +154,7 @@ fn replicas(service: &Service) -> String {
 }
 
 /// Formats ingress ports as `*:8080->80/tcp`, with their scopes in place of the star. Adjacent ports are joined into
-/// ranges.
+/// ranges. Routes follow as `https://example.com->80`.
 fn ports(service: &Service) -> String {
     let label = service.spec.labels.get(PUBLISH_ON);
     let entries = label
@@ -193,7 +194,11 @@ fn ports(service: &Service) -> String {
             range[0].protocol
         )
     };
-    Vec::from_iter(ports.chunk_by(is_next).map(show)).join(", ")
+    let routes = routes::of(&service.spec.labels);
+    let routes = routes
+        .iter()
+        .map(|route| format!("{route}->{}", route.port));
+    Vec::from_iter(ports.chunk_by(is_next).map(show).chain(routes)).join(", ")
 }
 
 #[cfg(test)]
@@ -216,6 +221,18 @@ mod tests {
             table,
             "ID             NAME      MODE         REPLICAS   IMAGE     PORTS\n\
              abcdefghijkl   web       replicated   2/3        web:1     *:8080-8081->80-81/tcp, *:9000->90/tcp\n"
+        );
+    }
+
+    #[test]
+    fn routes_follow_the_ports() {
+        let service: Service = typed(json!({
+            "Spec": {"Labels": {"shoal.route": "a.test/api:81,h2c\nhttp://b.test:82\n"}},
+            "Endpoint": {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080}]},
+        }));
+        assert_eq!(
+            ports(&service),
+            "*:8080->80/tcp, https://a.test/api->81, http://b.test->82"
         );
     }
 

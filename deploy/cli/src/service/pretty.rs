@@ -7,6 +7,7 @@ use shoal_api_types::{
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 
 use super::list::mode;
+use super::routes;
 use crate::human::binary_size;
 use crate::parse::duration;
 use crate::tasks::capitalized;
@@ -340,6 +341,11 @@ fn endpoint(text: &mut String, service: &Service) {
             " PublishedPort = {published}\n  Protocol = {protocol}\n  TargetPort = {target}\n  \
              PublishMode = {mode}\n"
         ));
+    }
+
+    for (index, route) in routes::of(&service.spec.labels).iter().enumerate() {
+        let heading = if index == 0 { "Routes:\n" } else { "" };
+        text.push_str(&format!("{heading} {}\n", routes::written(route)));
     }
 }
 

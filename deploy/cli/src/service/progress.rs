@@ -94,7 +94,7 @@ async fn follow(
                 Duration::from_nanos(u64::try_from(monitor_ns(&service)).unwrap_or_default());
             let is_stable = converged_at.is_some_and(|since| since.elapsed() >= monitor);
             // The restored tasks of a failed update may be stable before its rollback is complete.
-            if is_stable && verdict != Verdict::RollingBack {
+            if is_stable && !matches!(verdict, Verdict::RollingBack | Verdict::Comparing) {
                 screen.verify(&format!("Service {id} converged"));
                 return Ok(service);
             }
@@ -106,7 +106,11 @@ async fn follow(
                 lines.extend(move_lines(context, "service", &service.spec.name).await);
             }
             screen.show(&lines);
-            if state.converged() {
+            if verdict == Verdict::Comparing {
+                // All tasks may be canaries, so they can run although the update is far from done.
+                converged_at = None;
+                screen.verify("Counting the errors in the requests of the canaries...");
+            } else if state.converged() {
                 // Return at once if an update is complete, because the update itself has already
                 // watched its tasks for the monitor period.
                 if verdict == Verdict::Done && converged_at.is_none() {

@@ -12,8 +12,8 @@ use shoal_api_types::{
 
 use super::create::{Resolved, with_tag};
 use super::flags::SpecFlags;
-use super::references;
 use super::spec::{self, edit, parse_all};
+use super::{references, routes};
 use crate::client::escape;
 use crate::context::Context;
 use crate::credentials::AUTH_HEADER;
@@ -63,6 +63,12 @@ pub(crate) struct UpdateArgs {
     /// Remove a published port by its target port
     #[arg(long, value_name = "PORT")]
     publish_rm: Vec<String>,
+    /// Add a route, or replace the one with its host and path
+    #[arg(long, value_name = "[http://]HOST[/PATH]:PORT")]
+    route_add: Vec<String>,
+    /// Remove a route
+    #[arg(long, value_name = "HOST[/PATH]")]
+    route_rm: Vec<String>,
     /// Add a network
     #[arg(long, value_name = "NETWORK")]
     network_add: Vec<String>,
@@ -195,6 +201,7 @@ impl UpdateArgs {
     pub(super) fn apply(&self, body: &mut ServiceSpec, resolved: &Resolved) -> anyhow::Result<()> {
         spec::apply(body, &self.spec)?;
         merge_map(&mut body.labels, &self.label_add, &self.label_rm);
+        routes::change(&mut body.labels, &self.route_add, &self.route_rm)?;
         body.task_template.force_update += u64::from(self.force);
         networks(body, resolved);
         self.container(body.container_mut())?;

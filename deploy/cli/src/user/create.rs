@@ -21,7 +21,7 @@ use crate::{contexts, human, output, terminal};
 
 Example:
   shoal user create ann --role viewer
-  shoal user create ci --role deployer --stack shop --ttl 720h
+  shoal user create ci --role deployer --stack shop --route-host shop.example.com --ttl 720h
   docker context import prod ci.dockercontext     on the user's machine"
 )]
 pub(super) struct CreateArgs {
@@ -31,6 +31,9 @@ pub(super) struct CreateArgs {
     /// Stack that a deployer may change; can be repeated
     #[arg(long, value_name = "NAME")]
     stack: Vec<String>,
+    /// Host that a deployer may route, or *.DOMAIN for all below it; can be repeated
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    route_host: Vec<String>,
     /// Time after which the user expires (default 8760h, a year)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     ttl: Option<i64>,
@@ -54,6 +57,7 @@ impl CreateArgs {
             name: name.clone(),
             role: self.role,
             stacks: self.stack.into_iter().collect(),
+            route_hosts: self.route_host.into_iter().collect(),
             ttl: self.ttl,
             certificate_request,
         };

@@ -121,6 +121,40 @@ export interface UsagePoint {
   MemoryBytes: number;
   ReceivedBytesPerSecond: number;
   SentBytesPerSecond: number;
+  /** Absent if the service has no routes. */
+  Requests?: RequestRates;
+}
+
+export interface RequestRates {
+  PerSecond: number;
+  ErrorsPerSecond: number;
+  /** Null without requests, as the next one is. */
+  MedianSeconds: number | null;
+  P95Seconds: number | null;
+}
+
+export interface Certificate {
+  State: string;
+  IsFailing: boolean;
+  Issuer: string;
+  ExpiresAt: string | null;
+  Message: string;
+}
+
+export interface Route {
+  URL: string;
+  RedirectsTo: string;
+  Service: string;
+  Port: number;
+  RunningTasks: number;
+  DesiredTasks: number;
+  Certificate: Certificate | null;
+}
+
+export interface Routes {
+  Routes: Route[];
+  ServingNodes: number;
+  Warnings: string[];
 }
 
 export interface Usage {
@@ -224,6 +258,8 @@ export interface Answers {
   "/shoal/v1/nodes/*/tasks": Tasks;
   "/shoal/v1/nodes/*/usage": NodeUsage;
   "/shoal/v1/nodes/*/volumes": { Volume: Volume; Obstacle: string }[];
+  "/shoal/v1/routes": Routes;
+  "/shoal/v1/routes?service=*": Routes;
   "/shoal/v1/services/*/history": Revision[];
   "/shoal/v1/services/*/tasks": Tasks;
   "/shoal/v1/services/*/usage": Usage;

@@ -25,6 +25,13 @@ export function bytes(value) {
   return `${NUMBER.format(Math.round(value) / 1024 ** power)} ${BYTE_UNITS[power]}`;
 }
 
+/** @param {number} value */
+export const perSecond = (value) => `${NUMBER.format(value)}/s`;
+
+/** @param {number} seconds */
+export const duration = (seconds) =>
+  seconds < 1 ? `${NUMBER.format(seconds * 1000)} ms` : `${NUMBER.format(seconds)} s`;
+
 /** @param {number} seconds */
 export function age(seconds) {
   if (seconds < 60) return "just now";

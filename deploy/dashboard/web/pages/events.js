@@ -13,6 +13,8 @@ const PAST_TENSES = {
   create: "created",
   update: "updated",
   remove: "removed",
+  issue: "issued",
+  fail: "failed",
   "move-start": "began to move",
   move: "moved",
   "move-fail": "failed to move",
@@ -72,6 +74,6 @@ function subject({ Type, Action, Actor }) {
 /** @param {ClusterEvent} event */
 function tone({ Action, Actor }) {
   const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
-  if (["failed", "rejected", "down", "vulnerable", "move-fail"].includes(state)) return "bad";
+  if (["fail", "failed", "rejected", "down", "vulnerable", "move-fail"].includes(state)) return "bad";
   return state === "running" ? "good" : "idle";
 }

@@ -20,6 +20,7 @@ import {
 } from "../parts/basics.js";
 import { h, html } from "../parts/html.js";
 import { TaskTable } from "../parts/tasks.js";
+import { RoutesOfService } from "./routes.js";
 import { serviceActions } from "./service/actions.js";
 import { Diagnosis } from "./service/diagnosis.js";
 import { History } from "./service/history.js";
@@ -70,6 +71,7 @@ function content(tab, service, tasks) {
   return [
     (isAbsent || (isProblem(healthOf(service)) && !isOnlyHeld)) && h(Diagnosis, { service }),
     rollout(service, tasks),
+    h(RoutesOfService, { service }),
     h(UsageCharts, { service }),
     h(TaskTable, { tasks, of: "service" }),
     card("Details", h(Details, { service })),

@@ -11,7 +11,7 @@ import { html } from "./html.js";
 /**
  * @typedef {object} Metric
  * @property {string} title
- * @property {{key: keyof UsagePoint, label: string}[]} series
+ * @property {{value: (point: Partial<UsagePoint>) => number | null | undefined, label: string}[]} series
  * @property {(value: number) => string} format
  * @property {number} smallestTop Keeps the noise of an idle service from filling the chart.
  * @property {number[]} [steps] The distances that the lines of the grid may have.
@@ -40,12 +40,11 @@ export function Chart({ metric, usage }) {
 
   const pointed = usage.Points.find((one) => one.Time === pointedTime);
   const point = pointed ?? usage.Points.at(-1);
-  const values = metric.series.map(
-    ({ key, label }, index) =>
-      html`<span class="key series-${index}"
-        >${metric.format(point?.[key] ?? 0)} ${muted(label)}</span
-      >`,
-  );
+  const values = metric.series.map(({ value, label }, index) => {
+    const number = point && value(point);
+    const text = typeof number === "number" ? metric.format(number) : "–";
+    return html`<span class="key series-${index}">${text} ${muted(label)}</span>`;
+  });
   const canvas = html`<div
     class="chart"
     role="img"
@@ -81,7 +80,7 @@ function columns(metric, { Points, IntervalSeconds }) {
     const pause = (Points[index + 1] ?? point).Time - point.Time;
     return pause > 2 * IntervalSeconds ? [point, { Time: point.Time + IntervalSeconds }] : [point];
   });
-  const values = metric.series.map(({ key }) => points.map((point) => point[key] ?? null));
+  const values = metric.series.map(({ value }) => points.map((point) => value(point) ?? null));
   return [points.map((point) => point.Time), ...values];
 }
 
@@ -109,7 +108,7 @@ function options(metric, onPoint) {
     series: [{}, ...lines],
     scales: {
       x: { range: (plot) => timeSpan(plot.data[0]) },
-      y: { range: (_plot, _min, max) => [0, Math.max(max * 1.15, metric.smallestTop)] },
+      y: { range: (_plot, _min, max) => [0, Math.max((max ?? 0) * 1.15, metric.smallestTop)] },
     },
     axes: [
       {

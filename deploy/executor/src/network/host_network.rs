@@ -122,6 +122,19 @@ impl HostWatch {
         }
     }
 
+    /// Makes the next description tell why the proxy does not work.
+    pub(crate) fn note_proxy_error(&self, failure: Option<Failure>) {
+        let error = failure.map(|failure| failure.message).unwrap_or_default();
+        let mut state = self.state.lock();
+        if state.report.proxy_error != error {
+            if !error.is_empty() {
+                tracing::warn!(error, "cannot serve routes, will try again");
+            }
+            state.report.proxy_error = error;
+            self.changed.notify_one();
+        }
+    }
+
     /// Returns the report for the node's description. A failed reading leaves the former values, because the
     /// node needs its session in any case.
     pub(crate) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {

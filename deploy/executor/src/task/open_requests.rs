@@ -5,17 +5,27 @@
 //! signal, so requests that are under way would fail. Swarm always waits two seconds. Shoal waits only until
 //! no new connection has arrived for a moment, and then while the container has connections from clients. A busy node
 //! changes its load balancer late, so a fixed moment would not do.
+//!
+//! Proxies close their idle connections to a leaving task, so each remaining one carries a request, and is worth a
+//! longer wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::object::Task;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::network::routes::Routes;
 
 /// Time without new connections after which the other nodes are taken to know of the change.
 const NOTICE: Duration = Duration::from_millis(200);
 /// Longest wait. Clients may keep idle connections for ever.
 const LIMIT: Duration = Duration::from_secs(2);
+/// Longest wait for routed requests.
+const ROUTED_LIMIT: Duration = Duration::from_secs(30);
+/// The same while the service has no other task. New requests wait 10 s for the next task, and one WebSocket must not
+/// use that time up.
+const LAST_ROUTED_LIMIT: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// States of TCP sockets as the kernel prints them. The server has sent everything in `FIN_WAIT2`, `TIME_WAIT`
@@ -24,12 +34,18 @@ const LISTENING: &str = "0A";
 const FINISHED: [&str; 3] = ["05", "06", "07"];
 
 /// Waits until the task has no clients. `pid` is the first process of its container, or 0.
-pub(crate) async fn wait(task: &Task, pid: u32) {
+pub(crate) async fn wait(task: &Task, pid: u32, routes: &Routes) {
     if pid == 0 || task.networks.iter().all(|one| one.addr.is_none()) {
         return;
     }
 
+    let began = Instant::now();
+    let routed = routed_sockets(task, routes);
     let served = async {
+        // The connections of all proxies pass the one of this node, so none can arrive after this.
+        let mut table = routes.served.subscribe();
+        let _ = table.wait_for(|now| !now.local.contains(&task.id)).await;
+
         let mut known = arrivals(pid).await;
         let mut pause = NOTICE;
         loop {
@@ -44,6 +60,48 @@ pub(crate) async fn wait(task: &Task, pid: u32) {
         }
     };
     let _ = timeout(LIMIT, served).await;
+
+    while !routed.is_empty() && has_clients_at(&sockets(pid).await, &routed) {
+        let has_others = routes.served.borrow().answering.contains(&task.service_id);
+        if began.elapsed()
+            >= if has_others {
+                ROUTED_LIMIT
+            } else {
+                LAST_ROUTED_LIMIT
+            }
+        {
+            return;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns the addresses at which routed requests arrive, as the kernel prints them.
+fn routed_sockets(task: &Task, routes: &Routes) -> Vec<String> {
+    let view = routes.view.borrow();
+    let found = view.as_ref().and_then(|view| {
+        let is_mesh = |id| view.networks.get(id).is_some_and(|one| one.record.ingress);
+        let on_mesh = task.networks.iter().find(|one| is_mesh(&one.network))?;
+        Some((on_mesh.addr?.addr(), view.routes.get(&task.service_id)?))
+    });
+    let Some((addr, record)) = found else {
+        return Vec::new();
+    };
+
+    let former = record.former_ports.get(&task.id).into_iter().flatten();
+    let ports = record.routes.iter().map(|route| &route.port).chain(former);
+    let addr = u32::from_ne_bytes(addr.octets());
+    ports.map(|port| format!("{addr:08X}:{port:04X}")).collect()
+}
+
+/// Returns whether a connection to one of the addresses is open. In the table of IPv6, an IPv4 address has a prefix.
+fn has_clients_at(tables: &str, addresses: &[String]) -> bool {
+    tables.lines().any(|line| {
+        let mut words = line.split_whitespace();
+        let (own, state) = (words.nth(1), words.nth(1));
+        own.is_some_and(|own| addresses.iter().any(|addr| own.ends_with(addr)))
+            && state.is_some_and(|state| state != LISTENING && !FINISHED.contains(&state))
+    })
 }
 
 /// Returns the number of TCP connections that the network namespace of a process has accepted; `None` if the process

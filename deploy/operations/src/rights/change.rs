@@ -11,6 +11,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
 use shoal_manager_core::{mover, revision};
 use shoal_proto::backup::BackupRequest;
+use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ServiceId, VolumeId};
@@ -20,7 +21,7 @@ use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec
 
 use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
-use super::{Caller, ports};
+use super::{Caller, ports, routes};
 
 /// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
 /// checked revision, because the leader might choose another one.
@@ -130,6 +131,9 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
                 .flatten()
                 .try_for_each(|one| volume(deployer, &one.name))
         }
+        Request::Certificates(CertificateRequest::Retry(host)) => {
+            routes::check_retry(deployer, host)
+        }
         _ => Err(Refusal::needs(UserRole::Admin)),
     }
 }
@@ -146,6 +150,7 @@ fn service(
         labels,
         task,
         endpoint,
+        routes,
         digest_source: _,
         mode: _,
         schedule: _,
@@ -161,6 +166,8 @@ fn service(
         stop_delay_ms: _,
         // The command runs inside a task, which `check_task` confines. No container of the service sees the target.
         backup: _,
+        promotes_itself: _,
+        autoscale: _,
     } = spec;
     scope.check_name(
         "service",
@@ -174,6 +181,12 @@ fn service(
 
     present.map_or(Ok(()), |present| check_present(scope, present))?;
     check_task(scope, name, task, file)?;
+
+    let held = present.map_or(&[][..], |present| &present.routes);
+    routes
+        .iter()
+        .try_for_each(|route| routes::check(scope, route, held))?;
+
     let held = present.map_or(&[][..], |present| &present.endpoint.ports);
     endpoint
         .ports

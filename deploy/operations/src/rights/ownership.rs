@@ -69,6 +69,7 @@ impl<'a> Deployer<'a> {
         if deploys(self.user, stack) {
             return Ok(Scope {
                 stack,
+                user: self.user,
                 store: self.store,
             });
         }
@@ -137,6 +138,7 @@ impl<'a> Deployer<'a> {
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub stack: &'a str,
+    pub user: &'a UserSpec,
     pub store: &'a Store,
 }
 

@@ -1,5 +1,5 @@
 //! A cluster for the tests of rights. It has a user of each role, whose name and digest are the name of the role.
-//! The deployer has the stack `shop`.
+//! The deployer has the stack `shop`, and the hosts `shop.test` and `*.eu.shop.test`.
 
 use std::sync::Arc;
 
@@ -26,10 +26,12 @@ pub(crate) const VALID_SECONDS: u32 = 3600;
 
 fn user(role: UserRole) -> User {
     let stack = (role == UserRole::Deployer).then(|| "shop".to_owned());
+    let hosts = stack.iter().flat_map(|_| ["shop.test", "*.eu.shop.test"]);
     User {
         spec: UserSpec {
             name: role.as_str().to_owned(),
             role,
+            hosts: hosts.map(str::to_owned).collect(),
             stacks: stack.into_iter().collect(),
         },
         certificate_digest: role.as_str().to_owned(),

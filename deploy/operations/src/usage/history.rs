@@ -70,6 +70,7 @@ fn between(before: &Usage, after: &Usage, elapsed: Duration) -> UsagePoint {
         memory_bytes: after.memory_bytes,
         received_bytes_per_second: rate(before.received_bytes, after.received_bytes),
         sent_bytes_per_second: rate(before.sent_bytes, after.sent_bytes),
+        requests: None,
     }
 }
 

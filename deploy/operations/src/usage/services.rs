@@ -1,7 +1,8 @@
 //! The last hour of a service, for charts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_api_types::{ServiceUsage, UsagePoint};
@@ -13,19 +14,27 @@ use shoal_proto::time::Timestamp;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::history::{History, INTERVAL, POINTS, add};
+use super::requests::{self, RequestHistory, Share};
 use crate::remote;
+use crate::requests::{Counters, serving_nodes};
 use crate::tasks::is_live;
 
 /// The store forgets the tasks that scaling removes, but their nodes have the history. So a cluster up to this size
 /// asks all its nodes.
 const ALL_NODES_UP_TO: usize = 64;
 
+/// A proxy that hangs must not stop the samples of tasks.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
-pub struct Recorder(Mutex<History>);
+pub struct Recorder {
+    tasks: Mutex<History>,
+    requests: Mutex<RequestHistory>,
+}
 
 impl Recorder {
-    /// Samples the tasks of this node. Never returns.
-    pub async fn run(self: Arc<Self>, engine: Engine) {
+    /// Samples the tasks and the proxy of this node. Never returns.
+    pub async fn run(self: Arc<Self>, engine: Engine, counters: Counters) {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last = Instant::now();
@@ -33,13 +42,22 @@ impl Recorder {
             ticks.tick().await;
             let tasks = engine.task_usage().await;
             let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
-            self.0.lock().record(&tasks, elapsed);
+            self.tasks.lock().record(&tasks, elapsed);
+
+            let reading = tokio::time::timeout(PROXY_TIMEOUT, counters()).await;
+            self.requests
+                .lock()
+                .record(reading.ok().and_then(Result::ok), elapsed);
         }
     }
 
     /// Returns this node's share: points without times, the newest first.
     pub fn share(&self, service: ServiceId) -> Vec<UsagePoint> {
-        self.0.lock().of(service)
+        self.tasks.lock().of(service)
+    }
+
+    pub fn share_of_requests(&self, service: ServiceId) -> Share {
+        self.requests.lock().of(service)
     }
 }
 
@@ -51,20 +69,42 @@ pub async fn collect(manager: &ManagerHandle, store: &Store, service: ServiceId)
             .any(|task| is_live(store, task))
     };
 
+    let path_of_requests = format!("/services/{service}/requests");
+    let is_routed = store
+        .service(service)
+        .is_some_and(|one| !one.spec.routes.is_empty());
+    let serving = if is_routed {
+        serving_nodes(store)
+    } else {
+        Vec::new()
+    };
+    let (of_tasks, of_requests) = tokio::join!(
+        remote::from_each(manager, nodes_to_ask(store, service), &path),
+        remote::from_each(manager, serving, &path_of_requests),
+    );
+
     let mut shares = Vec::new();
-    let mut warnings = Vec::new();
-    for (node, answer) in remote::from_each(manager, nodes_to_ask(store, service), &path).await {
+    let mut warnings = BTreeMap::new();
+    for (node, answer) in of_tasks {
         match answer {
             Ok(share) => shares.push(share),
-            Err(error) if has_tasks(node) => warnings.push(error.message),
+            Err(error) if has_tasks(node) => drop(warnings.insert(node, error.message)),
             Err(_) => {}
+        }
+    }
+
+    let mut routed = Vec::new();
+    for (node, answer) in of_requests {
+        match answer {
+            Ok(share) => routed.push(share),
+            Err(error) => drop(warnings.insert(node, error.message)),
         }
     }
 
     ServiceUsage {
         interval_seconds: INTERVAL.as_secs(),
-        points: sum(&shares, manager.now()),
-        warnings,
+        points: sum(&shares, &routed, manager.now()),
+        warnings: warnings.into_values().collect(),
     }
 }
 
@@ -80,14 +120,19 @@ fn nodes_to_ask(store: &Store, service: ServiceId) -> Vec<NodeId> {
 }
 
 /// Adds the points of the same age, and returns them with times, the oldest first.
-fn sum(shares: &[Vec<UsagePoint>], now: Timestamp) -> Vec<UsagePoint> {
-    let count = shares.iter().map(Vec::len).max().unwrap_or(0).min(POINTS);
+fn sum(shares: &[Vec<UsagePoint>], routed: &[Share], now: Timestamp) -> Vec<UsagePoint> {
+    let lengths = shares
+        .iter()
+        .map(Vec::len)
+        .chain(routed.iter().map(Share::len));
+    let count = lengths.max().unwrap_or(0).min(POINTS);
     let mut time = now.since(Timestamp::ZERO).as_secs().cast_signed();
     let mut points = vec![UsagePoint::default(); count];
     for (age, sum) in points.iter_mut().rev().enumerate() {
         for point in shares.iter().filter_map(|share| share.get(age)) {
             add(sum, point);
         }
+        sum.requests = (!routed.is_empty()).then(|| requests::sum(routed, age));
         sum.time = time;
         time -= INTERVAL.as_secs().cast_signed();
     }
@@ -105,11 +150,19 @@ mod tests {
             ..UsagePoint::default()
         };
         let shares = [vec![point(1), point(2)], vec![], vec![point(10)]];
-        let points = sum(&shares, Timestamp::from_seconds(1000));
+        let points = sum(&shares, &[], Timestamp::from_seconds(1000));
         let seen: Vec<_> = points
             .iter()
             .map(|point| (point.time, point.tasks))
             .collect();
         assert_eq!(seen, [(985, 2), (1000, 11)]);
+        assert!(points.iter().all(|point| point.requests.is_none()));
+    }
+
+    #[test]
+    fn requests_have_points_while_no_task_runs() {
+        let points = sum(&[], &[Share::from([None, None])], Timestamp::ZERO);
+        assert_eq!(points.len(), 2);
+        assert!(points.iter().all(|point| point.requests.is_some()));
     }
 }

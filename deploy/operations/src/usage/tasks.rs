@@ -10,9 +10,10 @@ use shoal_engine::Engine;
 use shoal_engine::model::Stats;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::Task;
 
+use super::requests::Measurement;
 use crate::remote;
 use crate::tasks::{self, is_live};
 
@@ -36,11 +37,13 @@ pub async fn measure(engine: &Engine, services: &[String]) -> BTreeMap<String, S
     measured.collect()
 }
 
-/// Asks the nodes of the tasks. With `wants_all`, tasks without stats are listed, too.
+/// Asks the nodes of the tasks, and the serving nodes about the `routed` services. With `wants_all`, tasks without
+/// stats are listed, too.
 pub async fn collect(
     manager: &ManagerHandle,
     store: &Store,
     tasks: BTreeMap<TaskId, &Arc<Task>>,
+    routed: BTreeSet<ServiceId>,
     is_whole_cluster: bool,
     wants_all: bool,
 ) -> ClusterStats {
@@ -53,9 +56,14 @@ pub async fn collect(
         path.extend(services.iter().map(|id| format!("service={id}&")));
     }
 
+    let (answers, requests) = tokio::join!(
+        remote::from_each(manager, Vec::from_iter(nodes), &path),
+        measure_requests(manager, store, &routed, is_whole_cluster),
+    );
+
     let mut shown = ClusterStats::default();
     let mut measured = BTreeMap::<_, BTreeMap<String, Value>>::new();
-    for (node, answer) in remote::from_each(manager, Vec::from_iter(nodes), &path).await {
+    for (node, answer) in answers {
         match answer {
             Ok(stats) => drop(measured.insert(node, stats)),
             Err(error) => shown.warnings.push(error.message),
@@ -67,9 +75,34 @@ pub async fn collect(
             .node_id
             .and_then(|node| measured.get_mut(&node)?.remove(&task.id.to_string()));
         if let Some(stats) = stats.or(wants_all.then_some(Value::Null)) {
-            let task = tasks::shown(store, task);
-            shown.tasks.push(TaskStats { task, stats });
+            let is_routed = routed.contains(&task.service_id);
+            shown.tasks.push(TaskStats {
+                task: tasks::shown(store, task),
+                stats,
+                requests: is_routed.then(|| requests.of_task(task.service_id, task.id)),
+            });
         }
     }
+
+    let services = routed.iter().filter_map(|id| store.service(*id));
+    shown.services = services.map(|one| requests.of_service(one)).collect();
+    shown.warnings.extend(requests.warnings);
+    shown.warnings.sort();
+    shown.warnings.dedup();
     shown
+}
+
+async fn measure_requests(
+    manager: &ManagerHandle,
+    store: &Store,
+    routed: &BTreeSet<ServiceId>,
+    is_whole_cluster: bool,
+) -> Measurement {
+    if routed.is_empty() {
+        return Measurement::default();
+    }
+
+    // The ids of all services might not fit into the path of a request.
+    let named = routed.iter().copied().filter(|_| !is_whole_cluster);
+    Measurement::take(manager, store, &Vec::from_iter(named)).await
 }

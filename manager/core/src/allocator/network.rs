@@ -82,10 +82,10 @@ fn find_vni(store: &Store) -> Option<u32> {
         .find(|vni| store.vni_owner(*vni).is_none())
 }
 
-/// Allocates an address on the routing mesh for each node as soon as a service publishes a port there. Releases the
+/// Allocates an address on the routing mesh for each node as soon as a service has a port or a route there. Releases the
 /// address when the mesh is removed, or if the node's release would reach only the first of several subnets.
 pub(crate) fn allocate_nodes(draft: &mut Draft<'_>, nodes: &[NodeId], reclaim: super::Reclaim) {
-    let is_needed = draft.store.has_published_ports();
+    let is_needed = draft.store.is_mesh_needed();
     for id in nodes {
         let Some(node) = draft.store.node(*id) else {
             continue;

@@ -126,7 +126,9 @@ const PENDING_MESSAGE: &str = "pending task scheduling";
 /// Returns the initial status of a task. A task that needs no addresses starts in `PENDING` and
 /// goes to the scheduler directly.
 pub(crate) fn first_status(draft: &Draft<'_>, service: &Service) -> TaskStatus {
-    let plain = service.spec.task.networks.is_empty() && service.spec.endpoint.ports.is_empty();
+    let spec = &service.spec;
+    let plain =
+        spec.task.networks.is_empty() && spec.endpoint.ports.is_empty() && spec.routes.is_empty();
     let (state, message) = if plain {
         (TaskState::Pending, PENDING_MESSAGE.to_owned())
     } else {
@@ -200,11 +202,12 @@ fn allocate(
     full: &FullNetworks,
 ) -> Result<Vec<NetworkAttachment>, Obstacle> {
     let store = &draft.store;
-    let service = store
-        .service(task.service_id)
-        .filter(|service| service.spec_version == task.spec_version);
+    let service = store.service(task.service_id);
+    let current = service.filter(|service| service.spec_version == task.spec_version);
+    // Routes lead to the tasks of all versions.
     let is_on_mesh = uses_ingress(&task.ports)
-        || service.is_some_and(|service| uses_ingress(&service.spec.endpoint.ports));
+        || current.is_some_and(|service| uses_ingress(&service.spec.endpoint.ports))
+        || service.is_some_and(|service| !service.spec.routes.is_empty());
 
     let mut attachments = Vec::new();
     if is_on_mesh {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
+use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET, ROUTE, UPDATE_PROMOTE};
 use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, host};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
@@ -30,8 +31,16 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     warnings.extend(macvlan_warning(store, &spec));
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec).or_else(|| second_writer_warning(&spec)));
+    if spec.autoscale.target.is_some() && spec.autoscale.bounds.is_none() {
+        warnings.push(format!(
+            "{AUTOSCALE_TARGET} has no effect without {AUTOSCALE}"
+        ));
+    }
+    warnings.extend(crate::certificates::warnings(store, &spec));
     warnings.extend(spec.unknown_extensions());
-    let settings = host::GROUP.labels().chain([VOLUME_AFFINITY]);
+    let settings = host::GROUP
+        .labels()
+        .chain([VOLUME_AFFINITY, ROUTE, AUTOSCALE, UPDATE_PROMOTE]);
     for label in settings.filter(|label| spec.task.container.labels.contains_key(*label)) {
         warnings.push(format!(
             "{label} has no effect on a container: make it a label of the service \
@@ -213,6 +222,8 @@ pub(super) fn update(
     check_version(store, service, version)?;
     validate::service_update(service, spec, store)?;
     let (spec, mut warnings) = storable(store, spec);
+    let (spec, scaling_warning) = revision::for_update(&spec, &service.spec);
+    warnings.extend(scaling_warning);
     warnings.extend(lifted::warnings(&service.spec, &spec));
     revision::check_growth(store, service, &spec, now)?;
     let updated = revision::update(store, service, spec, now);

@@ -71,7 +71,11 @@ pub(super) fn steer(
     check_rollouts(store)?;
     let service = service::find(store, id)?;
     let with_status = |status| Service {
-        update_status: Some(status),
+        // The user's command takes the place of the last verdict about the canaries.
+        update_status: Some(UpdateStatus {
+            comparison: None,
+            ..status
+        }),
         ..Service::clone(service)
     };
     let steered = match steering {

@@ -1,8 +1,11 @@
-//! Creates and removes users.
+//! Creates and removes users, and grants them hosts.
+
+use std::collections::BTreeSet;
 
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
+use shoal_proto::route::parse_host;
 
 use super::{Planned, Reply, one};
 use crate::change::Change;
@@ -11,6 +14,8 @@ use crate::store::Store;
 /// Each change of the cluster's object writes all users into one raft entry, so their size is bounded.
 const MAX_USERS: usize = 500;
 const MAX_STACKS: usize = 32;
+const MAX_HOSTS: usize = 64;
+const MAX_HOSTS_BYTES: usize = 2048;
 const LONGEST_NAME: usize = 64;
 
 /// A name has no colon, by which the audit tells other callers from users.
@@ -44,6 +49,45 @@ fn check_stacks(spec: &UserSpec) -> Result<(), Failure> {
     }
 }
 
+fn check_hosts(store: &Store, spec: &UserSpec) -> Result<(), Failure> {
+    if spec.hosts.is_empty() {
+        return Ok(());
+    }
+
+    store.require(Feature::Routes, "a host for routes")?;
+    if spec.role != UserRole::Deployer {
+        return Err(Failure::invalid(format!(
+            "{} has the role {}: only a deployer is granted hosts",
+            spec.name,
+            spec.role.as_str()
+        )));
+    }
+
+    let bytes: usize = spec.hosts.iter().map(String::len).sum();
+    if spec.hosts.len() > MAX_HOSTS || bytes > MAX_HOSTS_BYTES {
+        return Err(Failure::invalid(format!(
+            "a deployer can have up to {MAX_HOSTS} hosts with {MAX_HOSTS_BYTES} characters \
+             together: grant a whole domain, such as *.example.com"
+        )));
+    }
+
+    // Routes have their hosts in this form, so another spelling would grant nothing.
+    for host in &spec.hosts {
+        let usual = parse_host(host).map_err(Failure::invalid)?;
+        if usual != *host {
+            return Err(Failure::invalid(format!(
+                "write the host {host:?} as {usual}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn position(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
+    let index = cluster.users.iter().position(|user| user.spec.name == name);
+    index.ok_or_else(|| Failure::not_found(format!("user {name} not found")))
+}
+
 fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
     store.require(Feature::Users, "a user")?;
     let cluster = store.cluster().map(|cluster| Cluster::clone(cluster));
@@ -55,6 +99,7 @@ pub(super) fn create(store: &Store, user: &User, ca: &UserCa) -> Result<Planned,
     let name = &user.spec.name;
     check_name(name)?;
     check_stacks(&user.spec)?;
+    check_hosts(store, &user.spec)?;
 
     if cluster.users.iter().any(|other| other.spec.name == *name) {
         return Err(Failure::conflict(format!("user {name} already exists")));
@@ -74,10 +119,22 @@ pub(super) fn create(store: &Store, user: &User, ca: &UserCa) -> Result<Planned,
     Ok(one(Change::update(cluster), Reply::Done))
 }
 
+pub(super) fn grant_hosts(
+    store: &Store,
+    name: &str,
+    hosts: &BTreeSet<String>,
+) -> Result<Planned, Failure> {
+    let mut cluster = cluster_of(store)?;
+    let index = position(&cluster, name)?;
+    let spec = &mut cluster.users[index].spec;
+    spec.hosts.clone_from(hosts);
+    check_hosts(store, spec)?;
+    Ok(one(Change::update(cluster), Reply::Done))
+}
+
 pub(super) fn remove(store: &Store, name: &str) -> Result<Planned, Failure> {
     let mut cluster = cluster_of(store)?;
-    let index = cluster.users.iter().position(|user| user.spec.name == name);
-    let index = index.ok_or_else(|| Failure::not_found(format!("user {name} not found")))?;
+    let index = position(&cluster, name)?;
     cluster.users.remove(index);
     Ok(one(Change::update(cluster), Reply::Done))
 }
@@ -97,6 +154,7 @@ mod tests {
         ca: &str,
     ) -> Result<(), String> {
         let spec = UserSpec {
+            hosts: BTreeSet::new(),
             name: name.to_owned(),
             role,
             stacks: stacks.iter().map(ToString::to_string).collect(),
@@ -134,6 +192,56 @@ mod tests {
             let message = add(&mut world, name, role, stacks, "").unwrap_err();
             assert!(message.contains(reason), "{message}");
         }
+    }
+
+    fn grant(world: &mut World, name: &str, hosts: &[&str]) -> Result<(), String> {
+        let hosts = hosts.iter().map(ToString::to_string).collect();
+        let planned = grant_hosts(&world.store, name, &hosts).map_err(|failure| failure.message)?;
+        world.apply(&planned.changes);
+        Ok(())
+    }
+
+    #[test]
+    fn a_grant_replaces_the_hosts_of_a_deployer() {
+        let mut world = World::new(0);
+        add(&mut world, "ci", Deployer, &["shop"], "").unwrap();
+        add(&mut world, "ann", Viewer, &[], "").unwrap();
+        grant(&mut world, "ci", &["a.test"]).unwrap();
+        grant(&mut world, "ci", &["*.b.test"]).unwrap();
+
+        let many = Vec::from_iter((0..=MAX_HOSTS).map(|number| format!("h{number}.test")));
+        let many = Vec::from_iter(many.iter().map(String::as_str));
+        for (name, hosts, reason) in [
+            ("bob", &["a.test"][..], "not found"),
+            ("ann", &["a.test"], "only a deployer"),
+            ("ci", &["*"], "not a host name"),
+            ("ci", &["*test"], "not a host name"),
+            ("ci", &["A.test."], "as a.test"),
+            ("ci", &many, "whole domain"),
+        ] {
+            let message = grant(&mut world, name, hosts).unwrap_err();
+            assert!(message.contains(reason), "{message}");
+        }
+
+        let hosts = &world.store.cluster().unwrap().users[0].spec.hosts;
+        assert_eq!(Vec::from_iter(hosts), ["*.b.test"]);
+    }
+
+    #[test]
+    fn only_named_hosts_need_the_level_of_routes() {
+        let mut world = World::with_level(0, Feature::Routes.level() - 1);
+        add(&mut world, "ci", Deployer, &["shop"], "").unwrap();
+        assert_eq!(grant(&mut world, "ci", &[]), Ok(()));
+        assert!(
+            grant(&mut world, "ci", &["a.test"])
+                .unwrap_err()
+                .contains("level")
+        );
+
+        let mut user = world.store.cluster().unwrap().users[0].clone();
+        user.spec.name = "other".to_owned();
+        user.spec.hosts.insert("a.test".to_owned());
+        assert!(create(&world.store, &user, &UserCa::default()).is_err());
     }
 
     #[test]

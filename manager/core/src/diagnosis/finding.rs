@@ -56,6 +56,7 @@ pub enum Kind {
     Port,
     DiskPressure,
     Backup,
+    Certificate,
 }
 
 impl Kind {
@@ -64,6 +65,7 @@ impl Kind {
         match self {
             Self::DataLeft => "data-left",
             Self::Backup => "backup",
+            Self::Certificate => "certificate",
             Self::VolumeMove => "volume-move",
             Self::Volume => "volume",
             Self::JobFailed => "job-failed",

@@ -83,7 +83,8 @@ impl<'a> Touched<'a> {
                 | Object::Tag(_)
                 | Object::KeptImage(_)
                 | Object::Stack(_)
-                | Object::Protection(_),
+                | Object::Protection(_)
+                | Object::Certificate(_),
             )
             | None => {}
         }

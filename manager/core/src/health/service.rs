@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{BackupTrouble, Condition, DataTrouble, Health};
+use crate::certificates;
 use crate::job::Progress;
 use crate::restart::is_gone;
 use crate::slot::is_up_to_date;
@@ -80,12 +81,19 @@ impl<'a> ServiceHealth<'a> {
         Self {
             health: rate(service, tasks, recent_failures, error.unwrap_or_default())
                 .or_trouble(trouble.map(DataTrouble::health))
+                .or_trouble(of_certificates(store, service, now))
                 .or_trouble(unprotected.map(BackupTrouble::health)),
             tasks,
             recent_failures,
             error,
         }
     }
+}
+
+fn of_certificates(store: &Store, service: &Service, now: Timestamp) -> Option<Health> {
+    let mut all = certificates::of_spec(store, &service.spec, now);
+    let (_, status) = all.find(|(_, status)| status.state.needs_a_person())?;
+    Some(Condition::NeedsCertificate.because(status.message))
 }
 
 fn has_failed(task: &Task) -> bool {
@@ -143,6 +151,9 @@ fn of_job(job: &Service) -> Condition {
 /// Returns the condition of an update with its reason; `None` if the update has ended as the user wanted.
 pub(crate) fn of_update(status: &UpdateStatus) -> Option<(Condition, &str)> {
     Some(match (status.hold, status.state) {
+        (Some(Hold::Canary), _) if status.comparison.is_some() => {
+            (Condition::Canary, "the canaries lack requests")
+        }
         (Some(Hold::Canary), _) => (Condition::Canary, "the update waits for promotion"),
         (Some(Hold::User), _) => (Condition::UpdateHeld, &status.message),
         (_, UpdateState::Paused | UpdateState::RollbackPaused) => {

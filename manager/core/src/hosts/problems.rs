@@ -13,7 +13,7 @@ use crate::store::Store;
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `suspect`, `disk`, `blocked`, `family`, `mtu`, `port`, `mesh` or `encryption`.
+    /// Name for scripts: `suspect`, `disk`, `blocked`, `family`, `mtu`, `port`, `mesh`, `routes` or `encryption`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -37,6 +37,15 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
             kind: "disk",
             message: "the disk is nearly full, so the node takes no new tasks: free some space"
                 .to_owned(),
+            service: None,
+        });
+    }
+    if let Some(host) = report(node).filter(|host| !host.proxy_error.is_empty())
+        && answers_probes(node)
+    {
+        problems.push(Problem {
+            kind: "routes",
+            message: format!("the node cannot serve routes: {}", host.proxy_error),
             service: None,
         });
     }

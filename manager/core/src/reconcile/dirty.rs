@@ -79,7 +79,8 @@ impl Dirty {
                         Object::Tag(_)
                         | Object::KeptImage(_)
                         | Object::Stack(_)
-                        | Object::Protection(_),
+                        | Object::Protection(_)
+                        | Object::Certificate(_),
                     ),
                 ) => {}
                 (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
@@ -319,7 +320,7 @@ impl Dirty {
             self.services.extend(
                 store
                     .services()
-                    .filter(|service| !service.spec.endpoint.ports.is_empty())
+                    .filter(|service| crate::allocator::needs_mesh(&service.spec))
                     .map(|service| service.id),
             );
         }

@@ -6,7 +6,7 @@ use shoal_proto::codec;
 use shoal_proto::job::RunState;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::{FormerSpec, Outcome, Revision};
+use shoal_proto::rollout::{Comparison, FormerSpec, Outcome, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -48,6 +48,23 @@ pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revisio
         note_crash_loop(&mut revision);
     }
     revision
+}
+
+/// Returns the service with the figures that have decided about its current spec.
+pub(crate) fn with_comparison(
+    store: &Store,
+    service: &Arc<Service>,
+    comparison: Comparison,
+    now: Timestamp,
+) -> Service {
+    let revision = Revision {
+        comparison: Some(comparison),
+        ..judged(store, service, now)
+    };
+    Service {
+        revision: Some(revision),
+        ..Service::clone(service)
+    }
 }
 
 fn note_crash_loop(revision: &mut Revision) {
@@ -166,6 +183,7 @@ pub(super) fn record(
     new.revision = Some(Revision {
         number: left.number + 1,
         created_at: now,
+        comparison: None,
         ..inherited
     });
 

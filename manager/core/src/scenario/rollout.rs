@@ -1,11 +1,13 @@
 //! Drains, rebalancing, canaries and the history, and the budget that they share with updates.
 
+mod autoscaling;
 mod canary;
 mod drain;
 mod history;
 mod proven;
 mod rebalance;
 mod start_first;
+mod verdicts;
 
 use std::time::Duration;
 

@@ -193,6 +193,8 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
                 "options"
             } else if needs.feature == Some(Feature::TemplateLanguage) {
                 "templates"
+            } else if needs.feature == Some(Feature::Routes) {
+                "routes"
             } else {
                 "networks"
             };

@@ -62,6 +62,7 @@ impl Freshness {
         if difference == Difference::Substantial
             || task.endpoint_mode != service.spec.endpoint.mode
             || task.ports != service.endpoint.ports
+            || !service.spec.routes.is_empty() && lacks_mesh(store, task)
         {
             return true;
         }
@@ -90,6 +91,12 @@ pub fn is_up_to_date(store: &Store, task: &Task, service: &Arc<Service>) -> bool
         return service.job.is_current(task.spec_version);
     }
     !Freshness::new(service).is_dirty(store, task)
+}
+
+/// Returns whether a task has got its addresses, but none on the routing mesh.
+fn lacks_mesh(store: &Store, task: &Task) -> bool {
+    let mesh = store.ingress_network().map(|mesh| mesh.id);
+    task.status.state > TaskState::New && task.networks.iter().all(|one| Some(one.network) != mesh)
 }
 
 fn difference(old: &Arc<TaskSpec>, new: &Arc<TaskSpec>) -> Difference {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
 use shoal_proto::level::Feature;
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState, Step};
 use shoal_proto::time::Timestamp;
 
@@ -168,6 +169,19 @@ fn is_forced(stack: &Stack, wanted: &StackService, actions: &BTreeMap<&str, Acti
         })
 }
 
+/// Returns a warning if a route of a removed service has no tasks until another service has started.
+fn interruption(removed: &ServiceSpec, wanted: &StackSpec) -> Option<String> {
+    let specs = wanted.services.values().map(|one| &one.spec);
+    let mut routes = specs.flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
+    let (heir, route) =
+        routes.find(|(_, route)| removed.routes.iter().any(|old| old.has_place_of(route)))?;
+    Some(format!(
+        "service {} is removed first, so {route} fails until service {} runs: to lose no request, \
+         deploy the new service without the route, then move the route, then prune",
+        removed.name, heir.name
+    ))
+}
+
 impl Begun {
     /// Removes services before all steps, because a renamed service needs the ports and volumes of its former self.
     /// A rollback spares the services that no revision knows, because nothing could bring them back.
@@ -198,6 +212,7 @@ impl Begun {
                          with `shoal service rm {name}`"
                     )));
                 }
+                self.warnings.extend(interruption(&service.spec, spec));
                 let change = removal(&service);
                 self.after.apply_scratch(now, &change)?;
                 self.changes.push(change);

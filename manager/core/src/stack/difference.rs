@@ -108,6 +108,9 @@ pub(super) fn adapted(wanted: &StackService, present: &ServiceSpec) -> ServiceSp
     if wanted.keeps_replicas && matches!(present.mode, ServiceMode::Replicated { .. }) {
         spec.mode = present.mode;
     }
+    if revision::scales_itself(&spec) {
+        spec = revision::keeping_replicas(&spec, present);
+    }
     spec.networks_beside = present.networks_beside;
     Arc::make_mut(&mut spec.task).force_update = present.task.force_update;
     spec
@@ -117,7 +120,7 @@ pub(super) fn adapted(wanted: &StackService, present: &ServiceSpec) -> ServiceSp
 pub(super) fn has_same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let mut task = TaskSpec::clone(&old.task);
     task.container.registry_auth = new.task.container.registry_auth.clone();
-    task == *new.task && old.endpoint == new.endpoint
+    task == *new.task && !crate::direction::changes_endpoint(old, new)
 }
 
 fn create(

@@ -8,7 +8,7 @@ use shoal_proto::time::Timestamp;
 use super::advance::{awaited_stage, is_at_work};
 use super::dependencies;
 use super::readiness::{Stage, readiness};
-use crate::direction::hold;
+use crate::direction::{hold, is_comparing};
 use crate::store::Store;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -21,7 +21,7 @@ pub struct Progress {
     pub desired_tasks: u64,
     /// Reason why the service waits or has failed.
     pub message: String,
-    /// Whether the service's update waits for the operator, who has to promote or resume it.
+    /// Whether the service's update waits for the operator, who has to promote or resume it, or for rare requests.
     pub is_held: bool,
 }
 
@@ -51,7 +51,7 @@ pub fn progress(store: &Store, stack: &Stack, now: Timestamp) -> Vec<Progress> {
             if step.phase == StepPhase::Deploying {
                 stages.insert(name, readiness.stage);
                 progress.message = readiness.message;
-                progress.is_held = hold(service).is_some();
+                progress.is_held = hold(service).is_some() && !is_comparing(service);
             }
         }
         if step.phase == StepPhase::Waiting && stack.is_deploying() {

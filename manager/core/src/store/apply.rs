@@ -142,6 +142,7 @@ impl Store {
             ObjectKey::Tag(_)
             | ObjectKey::KeptImage(_)
             | ObjectKey::Protection(_)
+            | ObjectKey::Certificate(_)
             | ObjectKey::Stack(_)
             | ObjectKey::Volume(_) => self.get(key).map(|object| object.meta().version),
         }
@@ -234,6 +235,7 @@ impl Store {
             Object::Attachment(attachment) => self.put_attachment(now, attachment)?,
             Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
             Object::Protection(record) => self.put_protection(now, (**record).clone()),
+            Object::Certificate(record) => self.put_certificate(now, (**record).clone()),
             Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
             Object::Stack(stack) => self.put_stack(now, (**stack).clone()),
             Object::Volume(volume) => self.put_volume(now, volume)?,
@@ -667,6 +669,7 @@ impl Store {
             },
             ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
             ObjectKey::Protection(id) => return Ok(self.delete_protection(id)),
+            ObjectKey::Certificate(id) => return Ok(self.delete_certificate(id)),
             ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
             ObjectKey::Stack(id) => return Ok(self.delete_stack(id)),
             ObjectKey::Volume(id) => return Ok(self.delete_volume(id)),

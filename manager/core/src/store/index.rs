@@ -15,6 +15,7 @@ use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
 use super::counts::Counts;
+use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
 use crate::change::ApplyError;
 pub use usage::{NodeUsage, PlacementCount};
@@ -53,6 +54,7 @@ pub(crate) struct Index {
     pub(super) removed_writers: OrdSet<ServiceId>,
     pub(super) ingress: Option<NetworkId>,
     pub(super) tunnel_ends: TunnelEnds,
+    pub(super) routes: RouteIndex,
     pub(super) secret_users: OrdSet<(SecretId, ServiceId)>,
     pub(super) config_users: OrdSet<(ConfigId, ServiceId)>,
     pub(super) port_cursor: u16,
@@ -358,6 +360,7 @@ impl Index {
         before: Option<&Service>,
         after: Option<&Service>,
     ) -> Result<(), ApplyError> {
+        self.routes.service_changed(before, after);
         if let Some(old) = before {
             self.remove_service(old);
         }

@@ -261,6 +261,7 @@ impl Store {
         objects.extend(self.stacks().cloned().map(Object::Stack));
         objects.extend(self.volumes().cloned().map(Object::Volume));
         objects.extend(self.protections().cloned().map(Object::Protection));
+        objects.extend(self.certificates().cloned().map(Object::Certificate));
         objects
     }
 
@@ -537,6 +538,9 @@ impl Store {
             }
             Object::Tag(tag) => {
                 self.tags.insert(ImageNameId::of(&tag.name), tag);
+            }
+            Object::Certificate(record) => {
+                self.certificates.insert(record.id(), record);
             }
             Object::Protection(record) => {
                 self.protections.insert(record.id(), record);

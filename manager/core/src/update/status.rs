@@ -11,7 +11,7 @@ use super::queue::missing_canaries;
 use super::{Phase, SlotState, config, is_running, losses, reason, survey};
 use crate::allocator;
 use crate::change::ServicePatch;
-use crate::direction::{has_failed, is_going_back};
+use crate::direction::{has_failed, is_going_back, wanted_canaries};
 use crate::draft::Draft;
 use crate::revision::{self, Rollback};
 use crate::slot::{Slots, is_runnable};
@@ -116,7 +116,7 @@ fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) -> Option
         started_at: draft.now,
         message: IN_PROGRESS.to_owned(),
         // A spec whose update has completed before needs no second trial on the slots that catch up.
-        is_promoted: ended.is_some() && service.spec.canaries.is_some(),
+        is_promoted: ended.is_some() && wanted_canaries(&service.spec).is_some(),
         ..UpdateStatus::default()
     });
     status.total_slots = old.len() as u64;
@@ -211,17 +211,10 @@ pub(crate) fn conclude(
         status.completed_at = draft.now;
         status.hold = None;
     } else if needs_promotion && !is_watching && status.hold.is_none() {
-        let name = &service.spec.name;
-        let failures = match status.failed_slots {
-            0 => String::new(),
-            count => format!(", of which {count} failed"),
-        };
         status.state = UpdateState::Paused;
         status.hold = Some(Hold::Canary);
-        status.message = format!(
-            "update waits after its canaries{failures}: run `shoal service promote {name}` or \
-             `shoal service rollback {name}`"
-        );
+        status.message = canary_message(service, &status);
+        status.comparison = None;
     } else if !needs_promotion && status.hold == Some(Hold::Canary) {
         status.state = UpdateState::Updating;
         status.hold = None;
@@ -230,6 +223,21 @@ pub(crate) fn conclude(
         return Arc::clone(service);
     }
     set_status(draft, service, status)
+}
+
+fn canary_message(service: &Service, status: &UpdateStatus) -> String {
+    let name = &service.spec.name;
+    let failures = match status.failed_slots {
+        0 => String::new(),
+        count => format!(", of which {count} failed"),
+    };
+    if service.spec.promotes_itself {
+        return format!("update counts the errors in the requests of its canaries{failures}");
+    }
+    format!(
+        "update waits after its canaries{failures}: run `shoal service promote {name}` or \
+         `shoal service rollback {name}`"
+    )
 }
 
 fn completion(service: &Service, status: &UpdateStatus) -> (UpdateState, String) {

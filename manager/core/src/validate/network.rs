@@ -221,16 +221,15 @@ pub fn network_removal(network: &Network, store: &Store) -> Result<(), Failure> 
         )));
     }
     if network.spec.ingress {
-        let publishes = |ports| allocator::uses_ingress(ports);
         let user = store
             .services()
-            .find(|service| !service.pending_delete && publishes(&service.spec.endpoint.ports));
+            .find(|service| !service.pending_delete && allocator::needs_mesh(&service.spec));
         return match user {
             Some(user) => Err(Failure::invalid(format!(
                 "ingress network cannot be removed because service {} depends on it",
                 user.spec.name
             ))),
-            None => Ok(()),
+            None => check_formerly_routed(network, store),
         };
     }
     if let Some(attached) = store.attachments_on_network(network.id).next() {
@@ -254,6 +253,21 @@ pub fn network_removal(network: &Network, store: &Store) -> Result<(), Failure> 
     match users.find(|service| !service.pending_delete) {
         Some(user) => Err(Failure::invalid(format!(
             "network {name} is in use by service {}",
+            user.spec.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The removal of a service's last route replaces no tasks, so the mesh would wait for their end.
+fn check_formerly_routed(mesh: &Network, store: &Store) -> Result<(), Failure> {
+    let tasks = store.tasks_on_network(mesh.id);
+    let staying = tasks.filter(|task| is_runnable(task) && !allocator::uses_ingress(&task.ports));
+    let mut users = staying.filter_map(|task| store.service(task.service_id));
+    match users.find(|service| !service.pending_delete) {
+        Some(user) => Err(Failure::invalid(format!(
+            "ingress network cannot be removed because tasks of service {0} are still on it for \
+             former routes: replace them with 'service update --force {0}'",
             user.spec.name
         ))),
         None => Ok(()),

@@ -62,11 +62,13 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
         level(&spec.task, store)?;
     }
     rollouts(spec)?;
+    super::requests::check(spec)?;
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
 
     endpoint(&spec.endpoint)?;
     networks(&spec.task, store)?;
+    super::routes::check(spec, own, store)?;
     ports_are_free(spec, own, store)
 }
 

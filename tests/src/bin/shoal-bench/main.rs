@@ -2,7 +2,7 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [scale] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard] [scan] [volumes]`.
+//! [images] [spread] [builds] [crowded] [ports] [routes] [overlay] [compose] [dashboard] [scan] [volumes]`.
 //! The default is to run all benchmarks.
 
 mod agents;
@@ -20,6 +20,7 @@ mod images;
 mod memory;
 mod overlay;
 mod ports;
+mod routes;
 mod scale;
 mod scan;
 mod spread;
@@ -33,7 +34,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 28] = [
+const GROUPS: [Group; 29] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -55,6 +56,7 @@ const GROUPS: [Group; 28] = [
     ("builds", builds::measure),
     ("crowded", crowded::measure),
     ("ports", ports::measure),
+    ("routes", routes::measure),
     ("overlay", overlay::measure),
     ("compose", compose::measure),
     ("dashboard", dashboard::measure),

@@ -25,6 +25,8 @@ pub(super) enum Verdict {
     Wait,
     /// The update succeeded.
     Done,
+    /// Requests will soon promote the canaries or roll them back.
+    Comparing,
     /// The update waits for its promotion, with advice for the user.
     Canaries(String),
     /// The update failed and is being rolled back.
@@ -39,6 +41,7 @@ pub(super) fn status(service: &Service, rolling_back: bool) -> Verdict {
     let message = update.map_or("", |update| &update.message);
     let hold = update.and_then(|update| update.hold);
     match service.update_state() {
+        _ if update.is_some_and(|update| update.is_comparing) => Verdict::Comparing,
         "completed" => Verdict::Done,
         "paused" if hold == Some(Hold::Canary) => Verdict::Canaries(message.to_owned()),
         "paused" => Verdict::Failed(format!("service update paused: {message}")),
@@ -406,6 +409,20 @@ mod tests {
             Verdict::RollingBack
         );
         assert_eq!(status(&status_of("rollback_started"), true), Verdict::Wait);
+    }
+
+    #[test]
+    fn a_command_waits_for_canaries_only_while_a_verdict_is_near() {
+        for (is_comparing, expected) in [
+            (true, Verdict::Comparing),
+            (false, Verdict::Canaries("why".to_owned())),
+        ] {
+            let update = json!({"State": "paused", "Hold": "canary", "Message": "why", "IsComparing": is_comparing});
+            assert_eq!(
+                status(&typed(json!({"UpdateStatus": update})), false),
+                expected
+            );
+        }
     }
 
     #[test]

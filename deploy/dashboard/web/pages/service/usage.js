@@ -1,24 +1,27 @@
-// The use of CPU, memory and network, summed over the tasks of a service.
+// The use of CPU, memory and network, summed over the tasks of a service, and its routed requests.
 
+/** @import { Service, Usage } from "../../api/types" */
+/** @import { Metric } from "../../parts/chart.js" */
+/** @import { View } from "../../parts/html.js" */
 import { COSTLY_PAUSE_MS, useResource } from "../../api/resource.js";
-import { abridged, bytes, percent } from "../../model/format.js";
+import { abridged, bytes, duration, perSecond, percent } from "../../model/format.js";
 import { loaded, notice } from "../../parts/basics.js";
 import { Chart } from "../../parts/chart.js";
 import { h, html } from "../../parts/html.js";
 
 const POWERS_OF_TWO = Array.from({ length: 50 }, (_, exponent) => 2 ** exponent);
 
-/** @type {import("../../parts/chart.js").Metric[]} */
+/** @type {Metric[]} */
 const METRICS = [
   {
     title: "CPU",
-    series: [{ key: "Cpus", label: "of a core" }],
+    series: [{ value: (point) => point.Cpus, label: "of a core" }],
     format: percent,
     smallestTop: 0.01,
   },
   {
     title: "Memory",
-    series: [{ key: "MemoryBytes", label: "" }],
+    series: [{ value: (point) => point.MemoryBytes, label: "" }],
     format: bytes,
     smallestTop: 1 << 20,
     steps: POWERS_OF_TWO,
@@ -26,8 +29,8 @@ const METRICS = [
   {
     title: "Network",
     series: [
-      { key: "ReceivedBytesPerSecond", label: "in" },
-      { key: "SentBytesPerSecond", label: "out" },
+      { value: (point) => point.ReceivedBytesPerSecond, label: "in" },
+      { value: (point) => point.SentBytesPerSecond, label: "out" },
     ],
     format: (value) => `${bytes(value)}/s`,
     smallestTop: 1 << 10,
@@ -35,14 +38,42 @@ const METRICS = [
   },
 ];
 
-/** @param {{service: import("../../api/types").Service}} props */
+/** @type {Metric[]} */
+const REQUEST_METRICS = [
+  {
+    title: "Requests",
+    series: [
+      { value: (point) => point.Requests?.PerSecond, label: "all" },
+      { value: (point) => point.Requests?.ErrorsPerSecond, label: "errors" },
+    ],
+    format: perSecond,
+    smallestTop: 1,
+  },
+  {
+    title: "Response time",
+    series: [
+      { value: (point) => point.Requests?.MedianSeconds, label: "median" },
+      { value: (point) => point.Requests?.P95Seconds, label: "p95" },
+    ],
+    format: duration,
+    smallestTop: 0.01,
+  },
+];
+
+/** @type {(metrics: Metric[], usage: Usage) => View} */
+function charts(metrics, usage) {
+  return html`<div class="charts">${metrics.map((metric) => h(Chart, { metric, usage }))}</div>`;
+}
+
+/** @param {{service: Service}} props */
 export function UsageCharts({ service }) {
   const resource = useResource("/shoal/v1/services/*/usage", service.ID, COSTLY_PAUSE_MS);
 
   return loaded(resource, (usage) => [
     notice("warn", resource.error ?? abridged(usage.Warnings)),
+    usage.Points.some((point) => point.Requests) && charts(REQUEST_METRICS, usage),
     usage.Points.length > 0
-      ? html`<div class="charts">${METRICS.map((metric) => h(Chart, { metric, usage }))}</div>`
+      ? charts(METRICS, usage)
       : notice("idle", "Charts of CPU, memory and network appear once a task has run for a while."),
   ]);
 }

@@ -3,8 +3,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use shoal_manager_core::change::Change;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
-use shoal_proto::object::{Network, Service};
+use shoal_proto::object::{Network, Service, UserSpec};
 use shoal_proto::rollout::FormerSpec;
+use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
     ConfigReference, Mount, NetworkAttachmentSpec, PortConfig, PublishMode, SecretReference,
     ServiceMode, TaskSpec,
@@ -213,6 +214,7 @@ fn a_volume_belongs_to_one_stack() {
     let store = store_with(&with_volume("shop_eu_data"));
     let longer = Scope {
         stack: "shop_eu",
+        user: &UserSpec::default(),
         store: &store,
     };
     assert!(longer.check_volume("shop_eu_data", "shop_eu_one").is_err());
@@ -486,5 +488,107 @@ fn no_name_leads_to_data_that_others_have_left() {
             add_volume(&mut store, "shop_us_1", stack);
             expect_spec(store, &with_volume(source), expected);
         }
+    }
+}
+
+const NOT_GRANTED: &str = "is not granted";
+
+fn routed(stack: &str, routes: &str) -> ServiceSpec {
+    ServiceSpec {
+        routes: parse_routes(routes).unwrap(),
+        ..spec_in(stack)
+    }
+}
+
+#[test]
+fn a_deployer_routes_only_granted_hosts() {
+    for (routes, expected) in [
+        ("shop.test:80 http://shop.test/api:81", ALLOWED),
+        ("a.eu.shop.test:80 a.b.eu.shop.test:80", ALLOWED),
+        ("*.eu.shop.test:80 *.a.eu.shop.test:80", ALLOWED),
+        ("shop.test:80,redirect-from=www.eu.shop.test", ALLOWED),
+        ("blog.test:80", "--route-host-add 'blog.test' deployer"),
+        ("shop.test:80 http://blog.test/login:80", NOT_GRANTED),
+        ("shop.test:80,redirect-from=blog.test", NOT_GRANTED),
+        ("www.shop.test:80", NOT_GRANTED),
+        ("myshop.test:80", NOT_GRANTED),
+        ("eu.shop.test:80", NOT_GRANTED),
+        ("neu.shop.test:80", NOT_GRANTED),
+        ("*.shop.test:80", NOT_GRANTED),
+    ] {
+        expect_spec(store(), &routed("shop", routes), expected);
+    }
+}
+
+#[test]
+fn a_deployer_brings_no_certificate_for_a_host_of_others() {
+    let spec = routed("shop", "shop.test/shop:80,certificate=own");
+    let mut store = store();
+    expect(&store, update(&spec), ALLOWED);
+
+    let mut other = Service::clone(store.services().find(|one| one.id != OWN).unwrap());
+    other.spec.routes = parse_routes("shop.test:80").unwrap();
+    apply(&mut store, &[Change::update(other)]);
+    expect(&store, update(&spec), "other stacks use");
+}
+
+#[test]
+fn a_service_keeps_the_route_of_an_admin_but_cannot_widen_it() {
+    let present = routed("shop", "all.test/shop:80,redirect-from=old.test");
+    for (routes, expected) in [
+        ("all.test/shop:80,redirect-from=old.test", ALLOWED),
+        ("all.test/shop:81,h2c,strip-prefix shop.test:80", ALLOWED),
+        ("all.test:80", NOT_GRANTED),
+        ("all.test/shop:80 all.test/login:80", NOT_GRANTED),
+        ("http://all.test/shop:80", NOT_GRANTED),
+        ("all.test/shop:80,certificate=own", NOT_GRANTED),
+        ("all.test/shop:80,redirect-from=blog.test", NOT_GRANTED),
+        ("old.test:80", NOT_GRANTED),
+    ] {
+        let store = store_with(&present);
+        let spec = routed("shop", routes);
+        expect(&store, update(&spec), expected);
+        expect(
+            &store,
+            deploy(|file| file.services.push(in_file(&spec))),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_deployer_retries_the_certificates_of_its_own_routes() {
+    let mut store = store_with(&routed("shop", "all.test:80,redirect-from=old.test"));
+    let blog = Service {
+        id: ServiceId::from_bits(BLOG),
+        spec: routed("blog", "blog.test:80"),
+        ..Service::default()
+    };
+    apply(&mut store, &[Change::put(blog)]);
+
+    for (host, expected) in [
+        ("all.test", ALLOWED),
+        ("old.test", ALLOWED),
+        ("blog.test", "none of the user's stacks"),
+        ("shop.test", "none of the user's stacks"),
+    ] {
+        let retry = CertificateRequest::Retry(host.to_owned());
+        expect(&store, ControlRequest::Certificates(retry), expected);
+    }
+}
+
+#[test]
+fn a_deployer_changes_neither_grants_nor_stored_certificates() {
+    let store = store_with(&routed("shop", "shop.test:80"));
+    for request in [
+        ControlRequest::GrantHosts {
+            user: "deployer".into(),
+            hosts: BTreeSet::new(),
+        },
+        ControlRequest::Certificates(CertificateRequest::Remove("shop.test".into())),
+        ControlRequest::Certificates(CertificateRequest::Store(Box::default())),
+        ControlRequest::Certificates(CertificateRequest::StoreKeys(Box::default())),
+    ] {
+        expect(&store, request, "role admin");
     }
 }

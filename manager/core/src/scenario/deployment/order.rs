@@ -153,3 +153,28 @@ fn impossible_dependencies_are_refused() {
         assert!(message.contains(reason), "{message}");
     }
 }
+
+#[test]
+fn the_plan_warns_that_a_renamed_service_interrupts_its_route() {
+    let routes = shoal_proto::route::parse_routes("http://shop.test:80").unwrap();
+    let mut shop = Shop::new();
+    for node in 1..=2 {
+        shop.world.change_node(node, |node| {
+            node.description.as_mut().unwrap().level = shoal_proto::level::LEVEL
+        });
+    }
+    shop.spec("app").routes.clone_from(&routes);
+    shop.deploy();
+
+    shop.omit("app");
+    shop.add("site");
+    shop.spec("site").routes = routes;
+    shop.file.prune = true;
+    let ids = &mut shoal_proto::id::SequentialIds::default();
+    let plan = crate::control::stack::preview(&shop.world.store, &shop.file, ids, shop.world.now);
+    let warnings = plan.unwrap().warnings.join("\n");
+    assert!(
+        warnings.contains("http://shop.test fails until service site runs"),
+        "{warnings}"
+    );
+}

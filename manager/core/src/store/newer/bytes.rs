@@ -5,10 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::backup::{
     BackupSpec, Chore, Hidden, Location, Protection, Retention, Runs, Target,
 };
 use shoal_proto::cause::Cause;
+use shoal_proto::certificate::{Account, AcmeSpec, Certificate};
 use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
 use shoal_proto::extension::Extended;
@@ -22,6 +24,7 @@ use shoal_proto::object::{
     Usage, User, UserCa, Volume,
 };
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
+use shoal_proto::route::{RoutingSpec, parse_routes};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::stack::{Dependency, Stack, StackService, Step};
 use shoal_proto::subnets::Subnet;
@@ -51,6 +54,22 @@ fn cluster() -> Object {
     cluster.limited_tokens = vec![LimitedToken::default()];
     cluster.user_ca = Some(UserCa::default());
     cluster.users = vec![User::default()];
+    cluster.users[0].spec.hosts.insert("a.test".into());
+    cluster.route_keys.account = Some(Account::default());
+    cluster.spec.routing = RoutingSpec {
+        nodes: vec!["node.role==worker".into()],
+        allows_clear: true,
+        trusted_proxies: vec!["10.1.0.0/16".parse().unwrap()],
+        has_access_log: true,
+        shared_hosts: vec!["a.test".into()],
+        acme: AcmeSpec {
+            agrees_to_terms: true,
+            directory: Some("https://acme.test".into()),
+            email: Some("admin@a.test".into()),
+            root: Some("root".into()),
+            external_account: Some("account".into()),
+        },
+    };
     cluster.root_ca.external_cas = vec![ExternalCa::default()];
     cluster.root_ca.rotation = Some(RootRotation {
         next: Some(Root::default()),
@@ -72,6 +91,7 @@ fn node() -> Object {
         host_network: Some(Arc::new(HostNetwork {
             faulty_tunnels: [(node.id, PathFault::Blocked)].into(),
             tunnel_key: Some([1; 32]),
+            proxy_error: "a port is taken".into(),
             contacted: Some(vec!["10.1.0.0/24".parse().unwrap()]),
             ..HostNetwork::default()
         })),
@@ -112,8 +132,18 @@ fn service() -> Object {
         copies: 1,
         copy_period: Some(Duration::from_secs(10)),
     };
+    service.spec.routes = parse_routes("a.test/api:80,certificate=site").unwrap();
+    service.spec.promotes_itself = true;
+    service.spec.autoscale = Autoscale {
+        bounds: Some(Bounds { min: 1, max: 2 }),
+        target: Some(autoscale::Target::OpenRequests(1)),
+    };
     service.spec.rebalances = true;
-    service.revision = Some(Revision::default());
+    service.revision = Some(Revision {
+        comparison: Some(Default::default()),
+        ..Revision::default()
+    });
+    service.autoscaled = Some(Box::default());
     service.proven = Some(Arc::default());
     service.history = vec![Arc::default()];
     service.rebalance = Some(Rebalance::default());
@@ -125,6 +155,7 @@ fn service() -> Object {
         rollback_reason: "a crash".into(),
         hold: Some(Hold::Canary),
         is_promoted: true,
+        comparison: Some(Default::default()),
         ..UpdateStatus::default()
     });
     service.into()
@@ -214,6 +245,15 @@ fn protection() -> Object {
     record.into()
 }
 
+fn certificate() -> Object {
+    Object::from(Certificate {
+        issued: Some(Default::default()),
+        order: Some(Default::default()),
+        failure: Some(Default::default()),
+        ..Certificate::default()
+    })
+}
+
 fn volume() -> Object {
     let mut volume = Volume::default();
     volume.set_usage(&"db".into(), 1, Some(Usage::Vacated(2)));
@@ -252,6 +292,9 @@ fn encoded(level: u32) -> String {
     }
     if Feature::Backups.is_in(level) {
         objects.push(protection());
+    }
+    if Feature::Routes.is_in(level) {
+        objects.push(certificate());
     }
 
     let mut lines = String::new();

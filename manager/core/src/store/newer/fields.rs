@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::certificate::RouteKeys;
 use shoal_proto::extension::Extended;
 use shoal_proto::image::DigestSource;
 use shoal_proto::job::JobStatus;
@@ -59,7 +60,11 @@ impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
             // Requests for these objects are refused below their level.
-            Self::Tag(_) | Self::KeptImage(_) | Self::Volume(_) | Self::Protection(_) => {}
+            Self::Tag(_)
+            | Self::KeptImage(_)
+            | Self::Volume(_)
+            | Self::Protection(_)
+            | Self::Certificate(_) => {}
             Self::Stack(stack) => {
                 super::specs_of(Arc::make_mut(stack)).for_each(|spec| spec.restrict(level))
             }
@@ -84,6 +89,12 @@ impl Restrict for Cluster {
             if let Some(recovery) = &mut self.recovery {
                 recovery.is_unconfirmed = false;
             }
+        }
+        if !Feature::Routes.is_in(level) {
+            self.route_keys = RouteKeys::default();
+            self.users
+                .iter_mut()
+                .for_each(|user| user.spec.hosts.clear());
         }
         if !Feature::RootRotation.is_in(level) {
             self.root_ca.external_cas.clear();
@@ -149,6 +160,12 @@ impl Restrict for NodeDescription {
         {
             Arc::make_mut(host).contacted = None;
         }
+        if !Feature::Routes.is_in(level)
+            && let Some(host) = &mut self.host_network
+            && !host.proxy_error.is_empty()
+        {
+            Arc::make_mut(host).proxy_error.clear();
+        }
     }
 }
 
@@ -161,6 +178,16 @@ impl Restrict for Service {
             Arc::make_mut(former).spec.restrict(level);
         }
         self.update_status.restrict(level);
+        if !Feature::Routes.is_in(level) {
+            self.autoscaled = None;
+            let former = self
+                .history
+                .iter_mut()
+                .map(|one| &mut Arc::make_mut(one).revision);
+            for revision in former.chain(&mut self.revision) {
+                revision.comparison = None;
+            }
+        }
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
         }
@@ -268,6 +295,9 @@ impl Restrict for UpdateStatus {
         if !Feature::Rollouts.is_in(level) {
             self.hold = None;
             self.is_promoted = false;
+        }
+        if !Feature::Routes.is_in(level) {
+            self.comparison = None;
         }
     }
 }

@@ -1,0 +1,38 @@
+//! The proxy that serves the routes of services, and the daemon's client for it.
+//!
+//! The daemon starts `<program> proxy --dir <folder>`, opens the listening sockets, and sends them
+//! with whole tables. The process has no privileges, and goes on with its last table while the
+//! daemon restarts.
+//!
+//! A request passes `server` (connections, TLS), `request` (matching, rewriting, retries) and
+//! `target` (connections to one task, perhaps through the `hop`). All bounds are in [`limits`].
+//!
+//! ## Design notes
+//! - Each worker thread has its own runtime and its own connections to tasks, so a request never
+//!   changes threads. The main thread accepts connections and deals them out.
+//! - A daemon with another program starts a new process with the same sockets, and retires the old
+//!   one. A retired process accepts nothing, and ends with its last connection. Until then it gets
+//!   each table, because the address of a task that has left can soon belong to another container.
+//! - Each process has its own control socket in the folder. The daemon finds retired processes
+//!   there even after its own restart, or after a crash of their successor.
+
+mod access_log;
+mod client;
+mod hop;
+pub mod limits;
+mod meter;
+mod process;
+mod protocol;
+mod request;
+mod routing;
+mod server;
+mod table;
+mod target;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use client::{Options, Proxy};
+pub use process::main;
+pub use request::check::check_request;
+pub use table::{Backend, Place, Ports, Service, Table, Wanted};

@@ -1,0 +1,63 @@
+//! The values with which the daemon describes the proxy's work.
+//!
+//! A retired process of an earlier release reads [`Table`] too. New fields need no care, but a
+//! change that such a process would misread needs a new `protocol::VERSION`.
+
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use shoal_proto::id::{ServiceId, TaskId};
+use shoal_proto::route::{CertificateRecord, ProxyRecord, Route};
+
+#[derive(Debug, Clone, Default)]
+pub struct Wanted {
+    pub table: Table,
+    pub certificates: Vec<Arc<CertificateRecord>>,
+    /// The ports for clients, on all addresses of the host. `None` closes them.
+    pub public: Option<Ports>,
+    /// The listener for the proxies of other nodes. `None` closes it.
+    pub hop: Option<Arc<TcpListener>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ports {
+    pub http: u16,
+    pub https: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Table {
+    pub settings: ProxyRecord,
+    pub services: Vec<Service>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    pub id: ServiceId,
+    pub name: String,
+    pub routes: Vec<Route>,
+    /// Only the tasks that take new requests.
+    pub tasks: Vec<Backend>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backend {
+    pub id: TaskId,
+    /// The task's port for each route of its service.
+    pub ports: Vec<u16>,
+    pub place: Place,
+}
+
+/// The way to a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Place {
+    /// On this node. Other proxies can reach only these tasks through the hop.
+    Local(IpAddr),
+    /// On another node, over a network that is encrypted or need not be.
+    Direct(IpAddr),
+    /// Behind the proxy with this address.
+    Hop(SocketAddr),
+}

@@ -1,0 +1,115 @@
+//! The certificates that the proxy presents to clients.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use shoal_proto::certificate::KeyPair;
+use shoal_proto::route::CertificateRecord;
+use tokio_rustls::TlsAcceptor;
+
+use crate::request::matching::Hosts;
+
+/// The messages quote nothing, because the text can contain a private key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PairError {
+    #[error("the chain is not a list of certificates in PEM")]
+    Chain,
+    #[error("the key is not an unencrypted private key in PEM")]
+    Key,
+    #[error("the key does not fit the first certificate, or is not supported ({0})")]
+    Unusable(#[from] rustls::Error),
+}
+
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
+
+pub(crate) fn parse_pair(pair: &KeyPair) -> Result<CertifiedKey, PairError> {
+    let chain: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(pair.chain.0.as_bytes()).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or(PairError::Chain)?;
+    let key = PrivateKeyDer::from_pem_slice(pair.key.0.as_bytes()).map_err(|_| PairError::Key)?;
+    Ok(CertifiedKey::from_der(chain, key, &provider())?)
+}
+
+#[derive(Debug)]
+struct Parsed {
+    pair: KeyPair,
+    key: Arc<CertifiedKey>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Certificates(ArcSwap<Hosts<Arc<Parsed>>>);
+
+impl Certificates {
+    /// Replaces all certificates, and returns a message for each that is unusable. Its host keeps
+    /// the certificate that it had.
+    pub(crate) fn replace(&self, records: &[Arc<CertificateRecord>]) -> Vec<String> {
+        let before = self.0.load();
+        let mut hosts = Hosts::default();
+        let mut refusals = Vec::new();
+        // Many hosts can share one certificate from a secret.
+        let mut parsed: HashMap<&str, Arc<Parsed>> = HashMap::new();
+
+        for CertificateRecord { host, pair } in records.iter().map(Arc::as_ref) {
+            let former = before.get(host);
+            let mut known = former.into_iter().chain(parsed.get(pair.chain.0.as_str()));
+            let next = match known.find(|known| known.pair == *pair) {
+                Some(known) => Ok(Arc::clone(known)),
+                None => Parsed::new(pair),
+            };
+
+            match next {
+                Ok(next) => {
+                    parsed.insert(&pair.chain.0, Arc::clone(&next));
+                    hosts.entry(host).or_insert(next);
+                }
+                Err(error) => {
+                    refusals.push(format!("cannot use the certificate of {host}: {error}"));
+                    if let Some(former) = former {
+                        hosts.entry(host).or_insert(Arc::clone(former));
+                    }
+                }
+            }
+        }
+
+        self.0.store(Arc::new(hosts));
+        refusals
+    }
+
+    pub(crate) fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, rustls::Error> {
+        let mut config = rustls::ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::<Self>::clone(self));
+        config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
+        config.ticketer = aws_lc_rs::Ticketer::new()?;
+        Ok(Arc::new(config).into())
+    }
+}
+
+impl Parsed {
+    fn new(pair: &KeyPair) -> Result<Arc<Self>, PairError> {
+        Ok(Arc::new(Self {
+            key: Arc::new(parse_pair(pair)?),
+            pair: pair.clone(),
+        }))
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    /// Without a certificate the handshake fails, which tells a scanner no name of another host.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name()?;
+        let hosts = self.0.load();
+        let parsed = hosts.find(name.strip_suffix('.').unwrap_or(name))?;
+        Some(Arc::clone(&parsed.key))
+    }
+}

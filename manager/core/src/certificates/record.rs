@@ -1,0 +1,84 @@
+//! The changes of a host's record, one for each outcome of a step.
+
+use std::hash::Hasher;
+use std::time::Duration;
+
+use shoal_proto::certificate::{Certificate, Issued, Setback, Tally};
+use shoal_proto::time::Timestamp;
+use siphasher::sip::SipHasher;
+
+use super::limits::{PERIOD, WEEK, YOUNGEST_RENEWAL};
+
+const FIRST_WAIT: Duration = Duration::from_mins(15);
+const LONGEST_WAIT: Duration = Duration::from_hours(24);
+const SHORTEST_PAUSE: Duration = Duration::from_hours(1);
+
+/// Counts an order. The caller stores the record before it sends the order.
+pub fn count_order(record: &mut Certificate, directory: &str, now: Timestamp) {
+    if record.tally.directory != directory {
+        record.tally = Tally {
+            directory: directory.to_owned(),
+            ..Tally::default()
+        };
+    }
+    record.tally.orders.retain(|time| now < time.after(PERIOD));
+    record.tally.orders.push(now);
+    record.order = None;
+}
+
+/// Takes a new certificate, and decides its `renew_at` and `ask_at`.
+pub fn succeed(record: &mut Certificate, mut issued: Issued, now: Timestamp) {
+    let lifetime = issued.not_after.since(issued.not_before);
+    issued.renew_at = issued.not_before.after(lifetime * 2 / 3);
+    if !issued.directory.is_empty() {
+        issued.ask_at = now;
+        if record.tally.first_issued_at.is_zero() {
+            record.tally.first_issued_at = now;
+        }
+    }
+
+    record.issued = Some(issued);
+    record.order = None;
+    record.failure = None;
+}
+
+/// Notes a failure, and decides its `count`, `since` and `retry_at`. The given `retry_at` is the authority's wish.
+pub fn fail(record: &mut Certificate, mut failure: Setback, now: Timestamp) {
+    let before = record.failure.take().filter(|before| {
+        (&before.directory, before.is_of_account) == (&failure.directory, failure.is_of_account)
+    });
+    failure.count = before.as_ref().map_or(1, |one| one.count.saturating_add(1));
+    failure.since = before.map_or(now, |before| before.since);
+
+    let wait = FIRST_WAIT.saturating_mul(2_u32.saturating_pow(failure.count - 1));
+    let wished = failure.retry_at.since(now).min(WEEK);
+    failure.retry_at = now.after(wait.min(LONGEST_WAIT).max(wished));
+
+    // The authority counts a failed validation when it happens, which may be long after the order.
+    if let Some(last) = record.tally.orders.last_mut()
+        && !failure.is_of_account
+    {
+        *last = now;
+    }
+    record.failure = Some(failure);
+}
+
+/// Moves the renewal into the authority's window (RFC 9773).
+pub fn follow_window(issued: &mut Issued, start: Timestamp, end: Timestamp) {
+    // The chain has a random key. The same window gives the same time, or each question would draw again.
+    let mut hasher = SipHasher::new();
+    hasher.write(issued.pair.chain.0.as_bytes());
+    let share = (hasher.finish() % 1000) as u32;
+    let chosen = start.after(end.since(start) / 1000 * share);
+
+    // A wrong window must neither use up the week's certificates nor let the certificate expire.
+    let lifetime = issued.not_after.since(issued.not_before);
+    let earliest = issued.not_before.after(YOUNGEST_RENEWAL.min(lifetime / 3));
+    let latest = issued.not_before.after(lifetime / 10 * 9);
+    issued.renew_at = chosen.min(latest).max(earliest);
+}
+
+/// Sets the time of the next question about the renewal.
+pub fn ask_again(issued: &mut Issued, pause: Duration, now: Timestamp) {
+    issued.ask_at = now.after(pause.clamp(SHORTEST_PAUSE, LONGEST_WAIT));
+}

@@ -1,0 +1,116 @@
+//! Stores the decisions that follow from the load: verdicts about canaries, and steps of the autoscaler.
+//!
+//! Each decision was made on an earlier state. It changes nothing if a user or the cluster has acted since.
+
+use std::sync::Arc;
+
+use shoal_proto::autoscale::Step;
+use shoal_proto::error::Failure;
+use shoal_proto::id::ServiceId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, UpdateState, UpdateStatus};
+use shoal_proto::rollout::{Comparison, Hold, Verdict};
+use shoal_proto::spec::ServiceMode;
+use shoal_proto::time::Timestamp;
+
+use crate::change::Change;
+use crate::decisions::{figures, shortage};
+use crate::direction::{awaits_verdict, hold, is_unfinished};
+use crate::revision::{self, Rollback};
+use crate::store::Store;
+
+/// Returns `None` if the service is gone, or if the store may be an old backup.
+fn find(store: &Store, id: ServiceId) -> Result<Option<&Arc<Service>>, Failure> {
+    store.require(Feature::Routes, "deciding by the load")?;
+    let found = store.service(id);
+    Ok(found.filter(|service| !service.pending_delete && !store.is_unconfirmed()))
+}
+
+pub(super) fn judge(
+    store: &Store,
+    id: ServiceId,
+    spec_version: u64,
+    verdict: Verdict,
+    seen: Comparison,
+    now: Timestamp,
+) -> Result<Vec<Change>, Failure> {
+    let is_current = |one: &&Arc<Service>| one.spec_version == spec_version && awaits_verdict(one);
+    let Some(service) = find(store, id)?.filter(is_current) else {
+        return Ok(Vec::new());
+    };
+
+    let mut judged = match verdict {
+        Verdict::RollBack => roll_back(store, service, seen, now),
+        _ if hold(service) != Some(Hold::Canary) => return Ok(Vec::new()),
+        Verdict::Promote => promote(store, service, seen, now),
+        Verdict::Wait => wait(service, seen),
+    };
+    status_of(&mut judged).comparison = Some(seen);
+    Ok(vec![Change::update(judged)])
+}
+
+fn status_of(service: &mut Service) -> &mut UpdateStatus {
+    service.update_status.get_or_insert_default()
+}
+
+fn wait(service: &Service, seen: Comparison) -> Service {
+    let name = &service.spec.name;
+    let mut waiting = service.clone();
+    status_of(&mut waiting).message = format!(
+        "{}: send requests, or run `shoal service promote {name}` or `shoal service rollback {name}`",
+        shortage(seen)
+    );
+    waiting
+}
+
+fn promote(store: &Store, service: &Arc<Service>, seen: Comparison, now: Timestamp) -> Service {
+    let mut promoted = revision::with_comparison(store, service, seen, now);
+    let status = status_of(&mut promoted);
+    status.state = UpdateState::Updating;
+    status.hold = None;
+    status.is_promoted = true;
+    status.message = format!("update promoted after {}", figures(seen));
+    promoted
+}
+
+/// Pauses the update as a failed one if the spec before it has become invalid.
+fn roll_back(store: &Store, service: &Arc<Service>, seen: Comparison, now: Timestamp) -> Service {
+    let reason = figures(seen);
+    let failed = Arc::new(revision::with_comparison(store, service, seen, now));
+    let restored = revision::roll_back(store, &failed, Rollback::AfterFailure(&reason), now);
+    restored.unwrap_or_else(|obstacle| {
+        let mut paused = Service::clone(&failed);
+        let status = status_of(&mut paused);
+        status.state = UpdateState::Paused;
+        status.hold = None;
+        status.message = format!("update paused due to {reason}; {}", obstacle.message);
+        paused
+    })
+}
+
+pub(super) fn autoscale(
+    store: &Store,
+    id: ServiceId,
+    step: &Step,
+    now: Timestamp,
+) -> Result<Vec<Change>, Failure> {
+    let Some(service) = find(store, id)?.filter(|service| fits(service, step)) else {
+        return Ok(Vec::new());
+    };
+
+    let mut scaled = revision::scale(service, step.to);
+    revision::check_growth(store, service, &scaled.spec, now)?;
+    scaled.autoscaled = Some(Box::new(Step {
+        at: now,
+        ..step.clone()
+    }));
+    Ok(vec![Change::update(scaled)])
+}
+
+fn fits(service: &Service, step: &Step) -> bool {
+    let Step { from, to, .. } = *step;
+    let bounds = service.spec.autoscale.bounds;
+    service.spec.mode == ServiceMode::Replicated { replicas: from }
+        && bounds.is_some_and(|bounds| (bounds.min..=bounds.max).contains(&to))
+        && (to > from || to < from && !is_unfinished(service))
+}

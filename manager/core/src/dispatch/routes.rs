@@ -1,0 +1,204 @@
+//! The records of routes. Older agents cannot decode them, so they are no part of the mesh's shared contents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::assignment::AssignmentItem;
+use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Task};
+use shoal_proto::route::{CertificateRecord, ProxyRecord, Route, RouteRecord};
+use shoal_proto::spec::{Availability, ServiceSpec};
+
+use super::Items;
+use super::record::is_alive_on_node;
+use crate::change::Object;
+use crate::direction::is_unfinished;
+use crate::routes::{presented, serves};
+use crate::store::{Event, Store};
+
+/// Returns all records of a node.
+pub(super) fn records(store: &Store, node: NodeId) -> Vec<AssignmentItem> {
+    let Some(proxy) = proxy(store, node) else {
+        return Vec::new();
+    };
+
+    let services = store.routed_services();
+    let mut items = Vec::from_iter(services.filter_map(|one| route(store, one.id)));
+    if proxy.serves {
+        let hosts = store.routed_hosts();
+        items.extend(hosts.filter_map(|host| certificate(store, host)));
+    }
+    items.push(AssignmentItem::Proxy(proxy));
+    items
+}
+
+fn proxy(store: &Store, node: NodeId) -> Option<Arc<ProxyRecord>> {
+    let node = store.node(node).filter(|_| store.has_routes())?;
+    let cluster = store.cluster().filter(|_| node.supports(Feature::Routes))?;
+    let spec = &cluster.spec.routing;
+    let account = cluster.route_keys.account.as_ref();
+    Some(Arc::new(ProxyRecord {
+        serves: serves(store, node),
+        is_draining: node.spec.availability == Availability::Drain,
+        is_direct: spec.allows_clear,
+        hop: cluster.route_keys.hop.clone(),
+        acme_thumbprint: account.map(|account| account.thumbprint.clone()),
+        trusted_proxies: spec.trusted_proxies.clone(),
+        has_access_log: spec.has_access_log,
+    }))
+}
+
+fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
+    let service = store.service(id)?;
+    if service.pending_delete || service.spec.routes.is_empty() {
+        return None;
+    }
+
+    Some(AssignmentItem::Route(Arc::new(RouteRecord {
+        service: id,
+        name: service.spec.name.clone(),
+        routes: service.spec.routes.clone(),
+        former_ports: former_ports(store, service),
+    })))
+}
+
+/// Returns the ports of the tasks that an update or a rollback with other ports has not reached.
+fn former_ports(store: &Store, service: &Service) -> BTreeMap<TaskId, Vec<u16>> {
+    if service.proven.is_none() && !is_unfinished(service) {
+        return BTreeMap::new();
+    }
+
+    let routes = &service.spec.routes;
+    let ports_in = |spec: &ServiceSpec| {
+        let former = |route: &Route| {
+            let found = spec.routes.iter().find(|old| old.has_place_of(route));
+            found.unwrap_or(route).port
+        };
+        Vec::from_iter(routes.iter().map(former))
+    };
+    let history = service.history.iter().rev().map(|former| &former.spec);
+    let proven = service.proven.iter().map(|proven| &proven.spec);
+    let specs = [&service.spec].into_iter().chain(history).chain(proven);
+    let specs = Vec::from_iter(specs.map(|spec| (&spec.task, ports_in(spec))));
+    let present = &specs[0].1;
+    if specs.iter().all(|(_, ports)| ports == present) {
+        return BTreeMap::new();
+    }
+
+    let of_task = |task: &Arc<Task>| {
+        let (_, ports) = specs.iter().find(|(spec, _)| **spec == task.spec)?;
+        (ports != present && is_alive_on_node(task)).then(|| (task.id, ports.clone()))
+    };
+    store
+        .tasks_of_service(service.id)
+        .filter_map(of_task)
+        .collect()
+}
+
+fn certificate(store: &Store, host: &str) -> Option<AssignmentItem> {
+    Some(AssignmentItem::Certificate(Arc::new(CertificateRecord {
+        pair: presented(store, host)?,
+        host: host.to_owned(),
+    })))
+}
+
+fn compare(items: &mut Items, before: Option<AssignmentItem>, after: Option<AssignmentItem>) {
+    if before != after
+        && let Some(key) = after.as_ref().or(before.as_ref()).map(AssignmentItem::key)
+    {
+        items.insert(key, after);
+    }
+}
+
+/// The records that differ between two versions of the store.
+pub(super) struct Changes<'a> {
+    old: &'a Store,
+    new: &'a Store,
+    routes: Items,
+    certificates: Items,
+    /// The nodes whose own record may differ; `None` means all.
+    nodes: Option<BTreeSet<NodeId>>,
+}
+
+impl<'a> Changes<'a> {
+    /// Returns `None` if no node gets anything.
+    pub(super) fn between(old: &'a Store, new: &'a Store, events: &[&Event]) -> Option<Self> {
+        if !old.has_routes() && !new.has_routes() {
+            return None;
+        }
+
+        let mut services = BTreeSet::new();
+        let mut hosts = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
+        let mut concerns_all = old.has_routes() != new.has_routes();
+        for object in events
+            .iter()
+            .flat_map(|one| one.before.iter().chain(&one.after))
+        {
+            match object {
+                Object::Cluster(_) => concerns_all = true,
+                Object::Node(node) => drop(nodes.insert(node.id)),
+                Object::Task(task) => drop(services.insert(task.service_id)),
+                Object::Certificate(stored) => drop(hosts.insert(stored.host.as_str())),
+                Object::Service(service) => {
+                    services.insert(service.id);
+                    hosts.extend(service.spec.routes.iter().flat_map(Route::hosts));
+                }
+                _ => {}
+            }
+        }
+
+        let mut routes = Items::new();
+        for id in services {
+            compare(&mut routes, route(old, id), route(new, id));
+        }
+        let mut certificates = Items::new();
+        for host in hosts {
+            compare(
+                &mut certificates,
+                certificate(old, host),
+                certificate(new, host),
+            );
+        }
+
+        let is_news = concerns_all || !nodes.is_empty() || routes.len() + certificates.len() > 0;
+        is_news.then(|| Self {
+            old,
+            new,
+            routes,
+            certificates,
+            nodes: (!concerns_all).then_some(nodes),
+        })
+    }
+
+    pub(super) fn of_node(&self, node: NodeId) -> Items {
+        let mut items = Items::new();
+        let is_touched = self.nodes.as_ref().is_none_or(|all| all.contains(&node));
+        if !is_touched && self.routes.is_empty() && self.certificates.is_empty() {
+            return items;
+        }
+
+        let [before, after] = [self.old, self.new].map(|store| proxy(store, node));
+        let role = |record: &Option<Arc<ProxyRecord>>| record.as_ref().map(|one| one.serves);
+        if role(&before) != role(&after) {
+            items.extend(records(self.old, node).iter().map(|one| (one.key(), None)));
+            items.extend(
+                records(self.new, node)
+                    .into_iter()
+                    .map(|one| (one.key(), Some(one))),
+            );
+        } else if let Some(serves) = role(&after) {
+            items.clone_from(&self.routes);
+            if serves {
+                items.extend(self.certificates.clone());
+            }
+            compare(
+                &mut items,
+                before.map(AssignmentItem::Proxy),
+                after.map(AssignmentItem::Proxy),
+            );
+        }
+        items
+    }
+}

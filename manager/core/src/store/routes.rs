@@ -1,0 +1,102 @@
+//! The services with routes, and the certificates of their hosts.
+
+use std::sync::{Arc, LazyLock};
+
+use imbl::OrdSet;
+use shoal_proto::certificate::Certificate;
+use shoal_proto::id::{CertificateId, ServiceId};
+use shoal_proto::object::Service;
+use shoal_proto::route::{Route, RoutingSpec};
+use shoal_proto::time::Timestamp;
+
+use super::Store;
+use crate::change::Object;
+
+/// Finds the services with routes. Those whose removal was requested have none.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(super) struct RouteIndex {
+    services: OrdSet<ServiceId>,
+    hosts: OrdSet<(String, ServiceId)>,
+}
+
+fn hosts_of(service: Option<&Service>) -> impl Iterator<Item = (String, ServiceId)> {
+    let present = service.filter(|service| !service.pending_delete);
+    present.into_iter().flat_map(|service| {
+        let hosts = service.spec.routes.iter().flat_map(Route::hosts);
+        hosts.map(|host| (host.to_owned(), service.id))
+    })
+}
+
+impl RouteIndex {
+    pub(super) fn service_changed(&mut self, before: Option<&Service>, after: Option<&Service>) {
+        for entry in hosts_of(before) {
+            self.services.remove(&entry.1);
+            self.hosts.remove(&entry);
+        }
+        for entry in hosts_of(after) {
+            self.services.insert(entry.1);
+            self.hosts.insert(entry);
+        }
+    }
+}
+
+impl Store {
+    pub fn routing(&self) -> &RoutingSpec {
+        static DEFAULT: LazyLock<RoutingSpec> = LazyLock::new(RoutingSpec::default);
+        self.cluster().map_or(&DEFAULT, |one| &one.spec.routing)
+    }
+
+    pub fn has_routes(&self) -> bool {
+        !self.index.routes.services.is_empty()
+    }
+
+    pub fn routed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let ids = self.index.routes.services.iter();
+        ids.filter_map(|id| self.service(*id))
+    }
+
+    /// Returns the hosts of all routes and redirects in order, each once.
+    pub fn routed_hosts(&self) -> impl Iterator<Item = &str> {
+        let mut last = None;
+        let hosts = self.index.routes.hosts.iter().map(|(host, _)| &**host);
+        hosts.filter(move |host| last.replace(*host) != Some(*host))
+    }
+
+    /// Returns the routes that serve or redirect a host, each with its service.
+    pub fn routes_of_host<'a>(
+        &'a self,
+        host: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<Service>, &'a Route)> {
+        let end = |bits| (host.to_owned(), ServiceId::from_bits(bits));
+        let entries = self.index.routes.hosts.range(end(0)..=end(u128::MAX));
+        entries
+            .filter_map(|(_, id)| self.service(*id))
+            .flat_map(|service| service.spec.routes.iter().map(move |one| (service, one)))
+            .filter(move |(_, route)| route.hosts().any(|own| own == host))
+    }
+
+    pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
+        let found = self.certificates.get(&CertificateId::of(host));
+        found.filter(|found| found.host == host)
+    }
+
+    pub fn certificates(&self) -> impl Iterator<Item = &Arc<Certificate>> {
+        self.certificates.values()
+    }
+
+    pub(super) fn put_certificate(&mut self, now: Timestamp, mut record: Certificate) {
+        let id = record.id();
+        record.meta = self.meta(now, self.certificates.get(&id).map(|old| &old.meta));
+        let after = Arc::new(record);
+        let before = self.certificates.insert(id, Arc::clone(&after));
+        self.record(before.map(Object::Certificate), Some(after.into()));
+    }
+
+    /// Returns whether the certificate existed.
+    pub(super) fn delete_certificate(&mut self, id: CertificateId) -> bool {
+        let before = self.certificates.remove(&id);
+        before
+            .map(|old| self.record(Some(old.into()), None))
+            .is_some()
+    }
+}

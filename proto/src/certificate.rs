@@ -1,0 +1,168 @@
+//! The certificates of routed hosts, and the keys with which the cluster gets them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::CertificateId;
+use crate::object::Meta;
+use crate::time::Timestamp;
+
+/// Text with a private key, which logs do not show.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Private(pub String);
+
+impl fmt::Debug for Private {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("<private>")
+    }
+}
+
+/// A chain of certificates, the leaf first, and its key. Both are PEM, and may have other blocks beside theirs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyPair {
+    /// A secret can have the key and the chain in one text.
+    pub chain: Private,
+    pub key: Private,
+}
+
+/// The keys that the cluster makes for its routes. Each is `None` until it is needed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteKeys {
+    /// The self-signed certificate by which the proxies of the nodes know each other.
+    pub hop: Option<KeyPair>,
+    /// The CA for names below `.localhost`, `.test` and `.internal`.
+    pub local_ca: Option<KeyPair>,
+    pub account: Option<Account>,
+}
+
+impl RouteKeys {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The cluster's account with an ACME server.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Account {
+    pub directory: String,
+    /// The contact that the server knows; empty if there is none.
+    pub email: String,
+    pub credentials: Private,
+    /// The public thumbprint of the key (RFC 7638), with which each node answers challenges.
+    pub thumbprint: String,
+}
+
+/// The certificate of one host, and the state of its next order. It outlives its routes, because authorities
+/// issue only a few for the same name in a week.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Certificate {
+    pub meta: Meta,
+    pub host: String,
+    pub issued: Option<Issued>,
+    pub order: Option<Order>,
+    /// `None` unless the last attempt has failed.
+    pub failure: Option<Setback>,
+    pub tally: Tally,
+}
+
+impl Certificate {
+    pub fn id(&self) -> CertificateId {
+        CertificateId::of(&self.host)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Issued {
+    pub pair: KeyPair,
+    /// URL of the ACME directory; empty for the cluster's own CA.
+    pub directory: String,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+    pub renew_at: Timestamp,
+    /// Time at which the authority is asked again when to renew (RFC 9773); zero if it does not tell.
+    pub ask_at: Timestamp,
+}
+
+/// An order that has not ended. A new leader continues it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Order {
+    pub directory: String,
+    pub url: String,
+    /// The key of the ordered certificate, stored before the authority sees it.
+    pub key: Private,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setback {
+    /// Number of failed attempts in a row.
+    pub count: u32,
+    /// Time of the first of them.
+    pub since: Timestamp,
+    pub retry_at: Timestamp,
+    /// The directory that was tried. Another one is tried at once.
+    pub directory: String,
+    /// The cause, as text for users.
+    pub message: String,
+    /// The result of the cluster's own request for the challenge, as text for users; empty if that has worked.
+    pub hint: String,
+    /// Whether the cluster could not get an account, so that all hosts wait.
+    pub is_of_account: bool,
+}
+
+/// The use that a host has made of an authority's limits. A new leader must know it to stay within them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tally {
+    pub directory: String,
+    /// Times of the orders of the last hours, oldest first. A failed order has the time of its failure.
+    pub orders: Vec<Timestamp>,
+    /// Zero until this authority has issued a certificate.
+    pub first_issued_at: Timestamp,
+}
+
+/// A write of the leader's loop for certificates. Not part of the user API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CertificateRequest {
+    /// Stores the keys that are not `None`. The cluster keeps its first `hop` and `local_ca`.
+    StoreKeys(Box<RouteKeys>),
+    /// Fails unless `meta.version` is that of the stored object, or 0 for a new one.
+    Store(Box<Certificate>),
+    Remove(String),
+    /// Ends the wait after a failure. A user asks for this.
+    Retry(String),
+}
+
+/// The cluster's settings for ACME.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AcmeSpec {
+    pub agrees_to_terms: bool,
+    /// `None` selects Let's Encrypt.
+    pub directory: Option<String>,
+    pub email: Option<String>,
+    /// Name of a config with further roots for the connection to the directory.
+    pub root: Option<String>,
+    /// Name of a secret with `KEY-ID:HMAC-KEY`.
+    pub external_account: Option<String>,
+}
+
+impl AcmeSpec {
+    pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn directory(&self) -> &str {
+        self.directory.as_deref().unwrap_or(Self::LETS_ENCRYPT)
+    }
+}

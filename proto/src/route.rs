@@ -1,0 +1,140 @@
+//! HTTP routes: the settings of services and of the cluster, and the records that nodes get.
+
+mod parse;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+pub use self::parse::{parse_host, parse_routes};
+use crate::certificate::{AcmeSpec, KeyPair};
+use crate::id::{ServiceId, TaskId};
+
+pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
+/// The port on a node's address in the routing mesh, at which its proxy takes connections from other proxies.
+pub const HOP_PORT: u16 = 7443;
+/// The domains for which the cluster's own CA signs. No public authority does.
+pub const LOCAL_DOMAINS: [&str; 3] = ["localhost", "test", "internal"];
+
+/// Leads the requests for a host and a path to a port of a service's tasks.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Route {
+    /// In lower case. `*.example.com` matches one label in the place of the star.
+    pub host: String,
+    /// Empty, or whole segments with a slash before each.
+    pub path: String,
+    pub port: u16,
+    /// Whether HTTP is served instead of redirected. Such a route needs no certificate.
+    pub is_plain: bool,
+    pub strips_prefix: bool,
+    /// Whether tasks get HTTP/2 without TLS.
+    pub uses_http2: bool,
+    /// Hosts whose requests are redirected to `host`.
+    pub redirected: Vec<String>,
+    pub certificate: Option<OwnCertificate>,
+}
+
+/// Two secrets of the service, or the same one twice. Each is named by its target or by its own name.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnCertificate {
+    pub chain: String,
+    pub key: String,
+}
+
+impl Route {
+    /// Returns the route's host, and then those that are redirected to it.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.host)
+            .chain(&self.redirected)
+            .map(String::as_str)
+    }
+
+    /// Returns whether both routes take the same requests.
+    pub fn has_place_of(&self, other: &Self) -> bool {
+        self.host == other.host && self.path == other.path
+    }
+}
+
+/// Writes the URL of the route.
+impl fmt::Display for Route {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_plain { "http" } else { "https" };
+        write!(formatter, "{scheme}://{}{}", self.host, self.path)
+    }
+}
+
+/// Returns whether a host gets its certificate from the cluster's own CA.
+pub fn is_local(host: &str) -> bool {
+    let top = host.rsplit('.').next().unwrap_or(host);
+    LOCAL_DOMAINS.contains(&top)
+}
+
+/// Returns whether a host is the pattern itself, or lies at any depth below a pattern such as `*.example.com`.
+pub fn is_within(host: &str, pattern: &str) -> bool {
+    let suffix = pattern.strip_prefix('*');
+    host == pattern || suffix.is_some_and(|suffix| host.ends_with(suffix))
+}
+
+/// The cluster's settings for routes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RoutingSpec {
+    /// Constraints for the nodes that serve routes.
+    pub nodes: Vec<String>,
+    /// Whether requests may cross between nodes in clear.
+    pub allows_clear: bool,
+    /// Clients whose `X-Forwarded-` headers are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    pub has_access_log: bool,
+    /// Patterns of hosts on which several stacks may have routes, see [`is_within`].
+    pub shared_hosts: Vec<String>,
+    #[serde(skip_serializing_if = "AcmeSpec::is_default")]
+    pub acme: AcmeSpec,
+}
+
+impl RoutingSpec {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The part of a node in routing. Nodes get this record only while routes exist.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyRecord {
+    /// Whether the node opens the ports 80 and 443.
+    pub serves: bool,
+    pub is_draining: bool,
+    /// Whether the proxy connects to the tasks on other nodes itself, without encryption of its own.
+    pub is_direct: bool,
+    /// `None` until the leader has made it.
+    pub hop: Option<KeyPair>,
+    pub acme_thumbprint: Option<String>,
+    pub trusted_proxies: Vec<IpNet>,
+    pub has_access_log: bool,
+}
+
+/// The routes of a service. They lead to its endpoints on the routing mesh.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteRecord {
+    pub service: ServiceId,
+    pub name: String,
+    pub routes: Vec<Route>,
+    /// The tasks that listen on other ports than the routes name now, each with its port for every route. This
+    /// happens only during an update.
+    pub former_ports: BTreeMap<TaskId, Vec<u16>>,
+}
+
+/// The certificate that a serving node presents for a host.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateRecord {
+    pub host: String,
+    pub pair: KeyPair,
+}
