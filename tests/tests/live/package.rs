@@ -1,11 +1,11 @@
-//! Tests the Debian package: builds, installs, uses, removes and purges it, and checks that nothing
-//! is left.
+//! Tests the files of a release. Installs, uses, removes and purges the Debian package, and checks
+//! that nothing is left.
 
 use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use shoal_tests::command::{command, run, run_with_input};
+use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image;
 use shoal_tests::lab::binary;
 use shoal_tests::wait::until;
@@ -45,6 +45,67 @@ fn inside(line: &str) -> anyhow::Result<String> {
         .with_context(|| line.to_owned())
 }
 
+/// Runs `deploy/package` with the tested binary, which may need a glibc up to the version `glibc`.
+fn build_release(folder: &str, glibc: &str) -> anyhow::Result<CommandOutput> {
+    let program = std::fs::canonicalize(binary())?;
+    let words = [
+        &format!("SHOAL_BINARY={}", program.display()),
+        &format!("SHOAL_GLIBC={glibc}"),
+        // Compressing a debug build takes a minute.
+        "DPKG_DEB_COMPRESSOR_TYPE=none",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/package"),
+        folder,
+    ];
+    run("env", &words)
+}
+
+/// Returns the version of this machine's glibc, which may be newer than releases allow.
+fn own_glibc() -> anyhow::Result<String> {
+    let named = run("getconf", &["GNU_LIBC_VERSION"])?.ok()?;
+    Ok(named.trim_start_matches("glibc ").to_owned())
+}
+
+#[test]
+fn a_release_replaces_the_former_one_unless_it_needs_too_new_a_glibc() -> anyhow::Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let folder = temporary.path().display().to_string();
+    let shell = |line: &str| run("sh", &["-ec", &format!("cd {folder}; {line}")])?.ok();
+    shell("touch notes shoal-amd64 shoal-arm64 shoal_0.0.1_amd64.deb shoal_0.0.1_arm64.deb")?;
+    let former = shell("ls -As")?;
+
+    let refusal = build_release(&folder, "2.17")?.refused()?;
+    ensure!(refusal.contains("SHOAL_GLIBC=2."), "{refusal}");
+    assert_eq!(shell("ls -As")?, former);
+
+    let path = build_release(&folder, &own_glibc()?)?.ok()?;
+    let architecture = shell("dpkg --print-architecture")?;
+    let program = format!("shoal-{architecture}");
+    let package = format!("shoal_{}_{architecture}.deb", env!("CARGO_PKG_VERSION"));
+    assert_eq!(path, format!("{folder}/{package}"));
+    assert_eq!(
+        shell("LC_ALL=C ls -A")?,
+        format!("SHA256SUMS\nnotes\n{program}\n{package}")
+    );
+    assert_eq!(
+        shell("cat SHA256SUMS")?,
+        shell(&format!("sha256sum {program} {package}"))?
+    );
+
+    shell(&format!("./{program} --version"))?;
+    shell(&format!(
+        "dpkg-deb --fsys-tarfile {package} | tar -xO ./usr/bin/shoal | cmp - {program}"
+    ))?;
+    ensure!(!shell(&format!("readelf --sections {program}"))?.contains(".symtab"));
+
+    let depends = shell(&format!("dpkg-deb --field {package} Depends"))?;
+    let (_, needed) = refusal.split_once("SHOAL_GLIBC=").context("no cure")?;
+    let needed = needed.split_whitespace().next().context("no version")?;
+    for library in [&format!("libc6 (>= {needed})"), "libseccomp2 (>= 2."] {
+        ensure!(depends.contains(library), "{depends}");
+    }
+    Ok(())
+}
+
 #[test]
 fn the_package_installs_runs_and_leaves_nothing() -> anyhow::Result<()> {
     // Refuse to run on a machine with an installed Shoal, because the purge would delete its data.
@@ -63,21 +124,7 @@ fn the_package_installs_runs_and_leaves_nothing() -> anyhow::Result<()> {
     let cgroup = Path::new("/sys/fs/cgroup/memory/shoal");
     let cgroup_is_ours = !cgroup.exists();
     let folder = format!("/tmp/shoal-package-{}", std::process::id());
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/package");
-    let build = command(
-        "env",
-        &[
-            &format!(
-                "SHOAL_BINARY={}",
-                std::fs::canonicalize(binary())?.display()
-            ),
-            // Compressing a debug build takes a minute.
-            "DPKG_DEB_COMPRESSOR_TYPE=none",
-            script,
-            &folder,
-        ],
-    );
-    let package = run_with_input(build, b"")?.ok()?;
+    let package = build_release(&folder, &own_glibc()?)?.ok()?;
     drop(run("ip", &["netns", "del", NAMESPACE]));
     run("ip", &["netns", "add", NAMESPACE])?.ok()?;
     let installed = Installed;
