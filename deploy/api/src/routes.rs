@@ -8,8 +8,8 @@ use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    backups, cluster, http_routes, jobs, join_tokens, logs, nodes, payloads, rollouts, services,
-    stacks, summary, tasks, users, volumes as cluster_volumes, why,
+    backups, cluster, http_routes, jobs, join_tokens, logs, managers, nodes, payloads, rollouts,
+    services, stacks, summary, tasks, users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -276,6 +276,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/join-tokens", Admin => join_tokens::create_token),
         route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => join_tokens::remove_token),
         route!(GET "/shoal/v1/doctor", AdminRead => doctor::report),
+        route!(GET "/shoal/v1/managers", Read => managers::list),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),
         route!(POST "/shoal/v1/users/{id}/route-hosts", Admin => users::change_hosts),

@@ -11,6 +11,7 @@ pub(crate) mod info;
 pub(crate) mod jobs;
 pub(crate) mod join_tokens;
 pub(crate) mod logs;
+pub(crate) mod managers;
 pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod payloads;

@@ -3,14 +3,23 @@
 
 mod connection;
 pub(crate) mod endpoint;
+mod failover;
 mod request;
+mod scope;
 pub(crate) mod stream;
+
+use std::sync::Arc;
 
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
+use connection::{Connections, Response};
 pub use endpoint::Endpoint;
+use failover::Failover;
+pub(crate) use failover::Managers;
+use request::Payload;
 pub(crate) use request::{Filters, Request};
+pub(crate) use scope::Scope;
 
 /// Highest API version that this client speaks.
 const VERSION: &str = "1.51";
@@ -42,48 +51,80 @@ pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
     status_of(error) == Some(404)
 }
 
-/// Client of one daemon.
+/// Client of one daemon, or of the managers of one cluster.
 #[derive(Debug)]
 pub struct Client {
-    endpoint: Endpoint,
+    daemons: Daemons,
     version: OnceCell<String>,
-    connections: connection::Connections,
+}
+
+#[derive(Debug)]
+enum Daemons {
+    One(Connections),
+    Managers(Arc<Failover>),
 }
 
 impl Client {
     /// Creates a client without connecting. The environment variable `DOCKER_API_VERSION` overrides
     /// the negotiated version.
     pub fn new(endpoint: Endpoint) -> Self {
+        Self::of(Daemons::One(Connections::new(endpoint)))
+    }
+
+    /// Creates a client that takes another manager if one fails, as far as `scope` allows it.
+    pub(crate) fn of_managers(managers: Managers, scope: Scope) -> anyhow::Result<Self> {
+        let failover = Failover::new(managers, scope)?;
+        if failover.is_needless() {
+            return Ok(Self::new(failover.endpoint().clone()));
+        }
+        Ok(Self::of(Daemons::Managers(Arc::new(failover))))
+    }
+
+    fn of(daemons: Daemons) -> Self {
         let fixed = std::env::var("DOCKER_API_VERSION")
             .ok()
             .filter(|version| !version.is_empty());
         let version =
             OnceCell::new_with(fixed.map(|version| version.trim_start_matches('v').to_owned()));
-        Self {
-            connections: connection::Connections::new(endpoint.clone()),
-            endpoint,
-            version,
+        Self { daemons, version }
+    }
+
+    /// Returns the address of the daemon in use.
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        match &self.daemons {
+            Daemons::One(connections) => connections.endpoint(),
+            Daemons::Managers(failover) => failover.endpoint(),
         }
     }
 
-    pub(crate) fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
+    async fn send(
+        &self,
+        method: http::Method,
+        target: &str,
+        headers: &[(&str, String)],
+        payload: Payload,
+    ) -> anyhow::Result<Response> {
+        match &self.daemons {
+            Daemons::One(connections) => connections.send(method, target, headers, payload).await,
+            // The box keeps this large future out of the future of every request.
+            Daemons::Managers(failover) => {
+                Box::pin(failover.send(method, target, headers, payload)).await
+            }
+        }
     }
 
     /// Returns the API version for requests: the lower of the daemon's highest version and
     /// `VERSION`.
     pub async fn version(&self) -> anyhow::Result<&str> {
         let negotiate = || async {
-            let response = self
-                .connections
-                .send(http::Method::HEAD, "/_ping", &[], request::Payload::None)
-                .await?;
-            let theirs = response
-                .headers()
-                .get("api-version")
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or("1.24");
-            anyhow::Ok(lower(theirs, VERSION).to_owned())
+            let theirs = match &self.daemons {
+                Daemons::One(connections) => {
+                    let ping = connections.send(http::Method::HEAD, "/_ping", &[], Payload::None);
+                    version_of(&ping.await?)
+                }
+                Daemons::Managers(failover) => Box::pin(failover.version()).await?,
+            };
+            anyhow::Ok(lower(theirs.as_deref().unwrap_or("1.24"), VERSION).to_owned())
         };
         Ok(self.version.get_or_try_init(negotiate).await?)
     }
@@ -112,6 +153,12 @@ impl Client {
     pub async fn fetch(&self, path: impl Into<String>) -> anyhow::Result<Value> {
         self.get(path).json().await
     }
+}
+
+/// Returns the highest API version of the daemon that has sent the response.
+fn version_of(response: &Response) -> Option<String> {
+    let value = response.headers().get("api-version")?;
+    value.to_str().ok().map(str::to_owned)
 }
 
 fn lower<'a>(left: &'a str, right: &'a str) -> &'a str {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use shoal_api_types::{Document, Info, Node, Service, Swarm, Task};
 
-use super::client::{Client, escape};
+use super::client::{Client, Scope, escape};
 use super::credentials::Logins;
 use super::host::HostFlags;
 
@@ -23,8 +23,17 @@ impl Context {
     /// Creates the context without connecting. `folder` is the folder with the client's
     /// configuration.
     pub(crate) fn new(host: &HostFlags, folder: &Path) -> anyhow::Result<Self> {
+        Self::with_scope(host, folder, Scope::Cluster)
+    }
+
+    /// Creates the context of a command that may concern one machine instead of the cluster.
+    pub(crate) fn with_scope(
+        host: &HostFlags,
+        folder: &Path,
+        scope: Scope,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
-            client: Client::new(host.endpoint(folder)?),
+            client: host.client(folder, scope)?,
             logins: Logins::new(folder),
             folder: folder.to_owned(),
         })

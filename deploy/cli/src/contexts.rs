@@ -100,6 +100,40 @@ impl Contexts<'_> {
     }
 }
 
+/// Creates a context with the managers at `hosts`, or replaces the managers of an existing one. The
+/// docker CLI uses the first of them. `folder` is the folder with the client's configuration.
+#[cfg_attr(not(test), expect(dead_code, reason = "no command adds machines yet"))]
+pub(crate) fn save_managers(
+    folder: &Path,
+    name: &str,
+    hosts: &[String],
+    make_current: bool,
+) -> anyhow::Result<()> {
+    let contexts = Contexts {
+        flags: &HostFlags::default(),
+        folder,
+        store: Store::new(folder),
+    };
+    let mut entry = if contexts.store.has(name) {
+        contexts.store.get(name)?
+    } else {
+        contexts.check_new(name)?;
+        let mut entry = Entry::new(name);
+        entry.set_docker("", false, Vec::new());
+        entry
+    };
+
+    entry.set_managers(hosts, None)?;
+    contexts.store.save(&entry)?;
+    contexts.store.forget(name)?;
+
+    if make_current {
+        contexts.select(Some(name))?;
+        warn_of_variable(&format!("\"{name}\""));
+    }
+    Ok(())
+}
+
 /// Reads the files for TLS connections that a new context stores.
 fn tls_files(settings: &tls::Settings) -> anyhow::Result<Vec<TlsFile>> {
     let named = [

@@ -6,6 +6,7 @@ use super::advisory::AdvisoryArgs;
 use super::audit::AuditArgs;
 use super::builder::BuilderArgs;
 use super::checkpoint::CheckpointArgs;
+use super::client::Scope;
 use super::compose::ComposeArgs;
 use super::container::{
     ContainerArgs, ContainerCommand, copy, exec, files, lifecycle, list, run, stats, view,
@@ -149,6 +150,7 @@ impl Cli {
     pub(super) async fn run(
         self,
         program: Command,
+        scope: Scope,
         examine: Option<ExamineMachine>,
     ) -> anyhow::Result<()> {
         let folder = config_folder(self.config);
@@ -160,7 +162,7 @@ impl Cli {
             command => command,
         };
 
-        let context = &Context::new(&self.host, &folder)?;
+        let context = &Context::with_scope(&self.host, &folder, scope)?;
         match command {
             TopCommand::Advisory(args) => args.run(context).await,
             TopCommand::Audit(args) => args.run(context).await,

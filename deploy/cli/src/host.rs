@@ -7,6 +7,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 
 use super::client::endpoint::{Endpoint, tls};
+use super::client::{Client, Scope};
 use super::contexts::store as contexts;
 use super::credentials::config_file::ConfigFile;
 use super::exit::fail;
@@ -75,13 +76,15 @@ pub(crate) fn config_folder(flag: Option<PathBuf>) -> PathBuf {
 }
 
 impl HostFlags {
-    /// Selects the daemon. `folder` is the folder with the client's configuration.
-    pub(crate) fn endpoint(&self, folder: &Path) -> anyhow::Result<Endpoint> {
+    /// Returns a client of the selected daemon. `folder` is the folder with the client's
+    /// configuration.
+    pub(crate) fn client(&self, folder: &Path, scope: Scope) -> anyhow::Result<Client> {
         match self.context_name(folder)?.as_str() {
             contexts::DEFAULT => Endpoint::parse(
                 &self.default_host(),
                 self.tls_settings(folder, variable).as_ref(),
-            ),
+            )
+            .map(Client::new),
             name => {
                 if let Some(flag) = self.tls_flag() {
                     return Err(fail(
@@ -92,7 +95,7 @@ impl HostFlags {
                         ),
                     ));
                 }
-                contexts::Store::new(folder).endpoint(name)
+                contexts::Store::new(folder).client(name, scope)
             }
         }
     }

@@ -155,8 +155,9 @@ impl Grammar {
 
     /// Runs a command of this crate and returns the exit code of the process.
     pub async fn run(self, matches: &ArgMatches) -> i32 {
+        let scope = client::Scope::of(matches);
         match Cli::from_arg_matches(matches) {
-            Ok(cli) => exit_code(cli.run(self.command(), self.examine).await),
+            Ok(cli) => exit_code(cli.run(self.command(), scope, self.examine).await),
             Err(error) => print(&error),
         }
     }

@@ -26,6 +26,7 @@ mod client_address;
 mod cluster_ipv6;
 mod compose;
 mod conform;
+mod contexts;
 mod copies;
 mod daemon;
 mod damaged;

@@ -17,7 +17,7 @@ use crate::response::empty;
 use crate::router::{Router, route};
 use crate::routes::{advisories, exposure, signatures, software, usage};
 use crate::server::{Server, Transport, serve_connection};
-use crate::swarm::{backups, volumes};
+use crate::swarm::{backups, managers, volumes};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -41,6 +41,7 @@ fn router() -> Router<Context> {
         route!(GET "/images/volumes", Read => admission::image_volumes),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/images/platforms/software", Read => software::list_platforms),
+        route!(GET "/user-address", Read => managers::show_own),
         route!(GET "/doctor", AdminRead => doctor::answer),
         route!(GET "/volumes/usage", Read => volumes::measure),
         route!(POST "/backups/orders", Admin => backups::obey),

@@ -12,7 +12,7 @@ use shoal_proto::route::parse_host;
 
 use super::access::Cluster;
 use super::cluster::no_cluster;
-use super::{convert, model};
+use super::{convert, managers, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -65,17 +65,37 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         return Err(Failure::conflict(NO_LISTENER).into());
     };
 
+    let cluster_id = cluster.cluster().ok_or_else(no_cluster)?.id.to_string();
+    let addresses = managers::addresses(&context, &cluster).await;
+
     let issued = cluster
         .manager()
         .create_user(spec, &body.certificate_request, life.transpose()?)
         .await?;
-    let created = model::CreatedUser {
+    let mut created = model::CreatedUser {
         user: user_json(&issued.user),
         host: endpoint.url(advertised),
+        other_hosts: Vec::new(),
+        cluster_id,
         certificate: issued.certificate_pem,
         authorities: issued.authority_pem + &endpoint.authorities_pem,
     };
+    add_managers(&mut created, addresses);
     json_status(StatusCode::CREATED, &created)
+}
+
+/// Adds each address and authority once. Managers behind a load balancer share an address.
+fn add_managers(created: &mut model::CreatedUser, addresses: Vec<model::ManagerAddress>) {
+    for address in addresses {
+        if !created.authorities.contains(&address.authorities) {
+            created.authorities.push_str(&address.authorities);
+        }
+
+        let is_known = address.host == created.host || created.other_hosts.contains(&address.host);
+        if !is_known && !address.host.is_empty() {
+            created.other_hosts.push(address.host);
+        }
+    }
 }
 
 pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
@@ -160,6 +180,25 @@ mod tests {
         assert_eq!(change("C.test.", "B.test").unwrap(), ["*.a.test", "c.test"]);
         assert!(change("c.test", "www.a.test").is_err());
         assert!(change("c.test/path", "b.test").is_err());
+    }
+
+    #[test]
+    fn a_new_user_gets_each_listener_once() {
+        let mut created = model::CreatedUser {
+            host: "m1".to_owned(),
+            authorities: "users;".to_owned(),
+            ..model::CreatedUser::default()
+        };
+        let listeners = [("m1", ""), ("", ""), ("m3", "own;"), ("m3", "own;")];
+        let addresses = listeners.map(|(host, authorities)| model::ManagerAddress {
+            node_id: String::new(),
+            host: host.to_owned(),
+            authorities: authorities.to_owned(),
+        });
+
+        add_managers(&mut created, addresses.into());
+        assert_eq!(created.other_hosts, ["m3"]);
+        assert_eq!(created.authorities, "users;own;");
     }
 
     #[test]

@@ -47,8 +47,26 @@ pub struct CreatedUser {
     pub user: User,
     /// Address of the manager, as `tcp://host:port`.
     pub host: String,
+    /// Addresses of the other managers that accept users. Older daemons lack the member.
+    pub other_hosts: Vec<String>,
+    /// Empty from older daemons.
+    #[serde(rename = "ClusterID")]
+    pub cluster_id: String,
     /// The user's certificate in PEM format.
     pub certificate: String,
     /// Certificates by which the user recognises managers, in PEM format.
+    pub authorities: String,
+}
+
+/// The listener at which a manager accepts users.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ManagerAddress {
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    /// Address as `tcp://host:port`. Empty if the manager has no such listener.
+    pub host: String,
+    /// Certificates that vouch for an operator's certificate of the listener, in PEM format. Empty
+    /// if its certificate is from the users' authority.
     pub authorities: String,
 }

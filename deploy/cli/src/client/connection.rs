@@ -1,17 +1,20 @@
 //! HTTP connections to the daemon. Idle connections are kept for later requests.
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::endpoint::{Endpoint, Stream};
 use super::request::Payload;
 
 pub(super) type Body = UnsyncBoxBody<bytes::Bytes, std::io::Error>;
+pub(super) type Response = http::Response<Incoming>;
 
 /// Most connections that are kept. The dashboard sends several requests at a time, and over ssh each
 /// new connection is a login.
@@ -23,6 +26,8 @@ pub(super) struct Connections {
     endpoint: Endpoint,
     /// The connection that was used last is at the end. Some may still be receiving a body.
     kept: Mutex<Vec<SendRequest<Body>>>,
+    /// Closes the connections that have been opened so far.
+    closing: Mutex<CancellationToken>,
 }
 
 impl Connections {
@@ -30,7 +35,22 @@ impl Connections {
         Self {
             endpoint,
             kept: Mutex::default(),
+            closing: Mutex::default(),
         }
+    }
+
+    pub(super) fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns whether the daemon has left a kept connection open.
+    pub(super) fn has_open(&self) -> bool {
+        self.kept.lock().iter().any(|sender| !sender.is_closed())
+    }
+
+    /// Makes all unfinished requests and responses fail. Hijacked connections stay open.
+    pub(super) fn close_all(&self) {
+        std::mem::take(&mut *self.closing.lock()).cancel();
     }
 
     /// Sends a request and returns the response's headers and unread body. The connection can be
@@ -41,7 +61,7 @@ impl Connections {
         path_and_query: &str,
         headers: &[(&str, String)],
         payload: Payload,
-    ) -> anyhow::Result<http::Response<Incoming>> {
+    ) -> anyhow::Result<Response> {
         let mut builder = http::Request::builder()
             .method(method)
             .uri(format!("{}{path_and_query}", self.endpoint.base_path()))
@@ -64,7 +84,7 @@ impl Connections {
             .await
             .map_err(|error| self.endpoint.explain(error.into()))?;
 
-        let mut kept = self.kept.lock().await;
+        let mut kept = self.kept.lock();
         if kept.len() == KEPT_LIMIT {
             kept.remove(0);
         }
@@ -74,25 +94,32 @@ impl Connections {
 
     /// Returns a kept connection if one can take a request, otherwise opens a new connection.
     async fn sender(&self) -> anyhow::Result<SendRequest<Body>> {
-        let mut kept = self.kept.lock().await;
-        kept.retain(|sender| !sender.is_closed());
-        if let Some(index) = kept.iter().rposition(SendRequest::is_ready) {
-            return Ok(kept.remove(index));
+        if let Some(sender) = self.take_idle() {
+            return Ok(sender);
         }
-        drop(kept);
 
-        start(self.endpoint.connect().await?).await
+        let closing = self.closing.lock().clone();
+        start(self.endpoint.connect().await?, closing).await
+    }
+
+    fn take_idle(&self) -> Option<SendRequest<Body>> {
+        let mut kept = self.kept.lock();
+        kept.retain(|sender| !sender.is_closed());
+        let index = kept.iter().rposition(SendRequest::is_ready)?;
+        Some(kept.remove(index))
     }
 }
 
-async fn start(stream: Box<dyn Stream>) -> anyhow::Result<SendRequest<Body>> {
+async fn start(
+    stream: Box<dyn Stream>,
+    closing: CancellationToken,
+) -> anyhow::Result<SendRequest<Body>> {
     let (sender, connection) = handshake(TokioIo::new(stream))
         .await
         .context("cannot start HTTP on the connection")?;
-    tokio::spawn(async move {
-        // Ignore the error here, because the request that uses the connection also returns it.
-        let _ = connection.with_upgrades().await;
-    });
+    // Ignore the error here, because the request that uses the connection also returns it.
+    let served = connection.with_upgrades().map(drop).boxed();
+    tokio::spawn(closing.run_until_cancelled_owned(served));
     Ok(sender)
 }
 

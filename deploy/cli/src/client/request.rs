@@ -6,13 +6,13 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::connection::{Body, full};
+use super::connection::{Body, Response, full};
 use super::stream::Hijacked;
 use super::{ApiError, Client, escape};
 
@@ -154,7 +154,7 @@ impl<'a> Request<'a> {
     }
 
     /// Sends the request. Returns the response, or an [`ApiError`] for a status of 400 or above.
-    pub(crate) async fn send(self) -> anyhow::Result<http::Response<Incoming>> {
+    pub(crate) async fn send(self) -> anyhow::Result<Response> {
         let version = self.client.version().await?;
         let query: Vec<String> = self
             .query
@@ -165,43 +165,14 @@ impl<'a> Request<'a> {
         let target = format!("/v{version}{}{mark}{}", self.path, query.join("&"));
         let response = self
             .client
-            .connections
             .send(self.method, &target, &self.headers, self.payload)
             .await?;
-        let status = response.status().as_u16();
-        if status < 400 {
-            return Ok(response);
-        }
-
-        let body = response
-            .into_body()
-            .collect()
-            .await
-            .map(http_body_util::Collected::to_bytes)
-            .unwrap_or_default();
-        let said = serde_json::from_slice::<Value>(&body)
-            .ok()
-            .and_then(|value| value.get("message")?.as_str().map(str::to_owned));
-        let message = said.unwrap_or_else(|| {
-            let text = String::from_utf8_lossy(&body);
-            if text.trim().is_empty() {
-                format!("status {status} for {target}")
-            } else {
-                text.trim().to_owned()
-            }
-        });
-        Err(ApiError { status, message }.into())
+        successful(response, &target).await
     }
 
     /// Sends the request and returns the response's body.
     pub(crate) async fn bytes(self) -> anyhow::Result<Bytes> {
-        let response = self.send().await?;
-        Ok(response
-            .into_body()
-            .collect()
-            .await
-            .context("cannot read the daemon's response")?
-            .to_bytes())
+        whole_body(self.send().await?).await
     }
 
     /// Sends the request and returns the response's JSON, or null for an empty body.
@@ -215,8 +186,7 @@ impl<'a> Request<'a> {
 
     /// Sends the request and decodes the response into a type of the API.
     pub(crate) async fn decode<T: DeserializeOwned>(self) -> anyhow::Result<T> {
-        let bytes = self.bytes().await?;
-        shoal_api_types::from_slice(&bytes).context("cannot decode the daemon's response")
+        decoded(&self.bytes().await?)
     }
 
     /// Sends the request and decodes a list. Go writes `null` for some empty lists.
@@ -245,6 +215,44 @@ impl<'a> Request<'a> {
             .with_context(|| format!("unable to upgrade to {protocol}"))?;
         Ok(TokioIo::new(upgraded))
     }
+}
+
+/// Turns a response with a status of 400 or above into an [`ApiError`].
+pub(super) async fn successful(response: Response, target: &str) -> anyhow::Result<Response> {
+    let status = response.status().as_u16();
+    if status < 400 {
+        return Ok(response);
+    }
+
+    let body = response
+        .into_body()
+        .collect()
+        .await
+        .map(http_body_util::Collected::to_bytes)
+        .unwrap_or_default();
+    let said = serde_json::from_slice::<Value>(&body)
+        .ok()
+        .and_then(|value| value.get("message")?.as_str().map(str::to_owned));
+    let message = said.unwrap_or_else(|| {
+        let text = String::from_utf8_lossy(&body);
+        if text.trim().is_empty() {
+            format!("status {status} for {target}")
+        } else {
+            text.trim().to_owned()
+        }
+    });
+    Err(ApiError { status, message }.into())
+}
+
+pub(super) async fn whole_body(response: Response) -> anyhow::Result<Bytes> {
+    let body = response.into_body().collect().await;
+    Ok(body
+        .context("cannot read the daemon's response")?
+        .to_bytes())
+}
+
+pub(super) fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> anyhow::Result<T> {
+    shoal_api_types::from_slice(bytes).context("cannot decode the daemon's response")
 }
 
 #[cfg(test)]

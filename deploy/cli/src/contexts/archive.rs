@@ -67,6 +67,11 @@ pub(crate) fn of_user(created: &CreatedUser, key_pem: &str) -> anyhow::Result<Ve
     let mut entry = Entry::new(&user.name);
     entry.set_description(&format!("{} ({})", user.name, user.role));
     entry.set_docker(&created.host, false, files);
+
+    let mut managers = vec![created.host.clone()];
+    managers.extend_from_slice(&created.other_hosts);
+    let cluster = Some(created.cluster_id.as_str()).filter(|id| !id.is_empty());
+    entry.set_managers(&managers, cluster)?;
     pack(&entry)
 }
 

@@ -21,6 +21,7 @@ use crate::parse::csv;
 
 Example:
   shoal context create prod --docker host=ssh://me@server
+  shoal context create prod --manager ssh://me@m1 --manager ssh://me@m2 --manager ssh://me@m3
   shoal context create lab --docker host=tcp://lab:2376,ca=ca.pem,cert=cert.pem,key=key.pem"
 )]
 pub(super) struct CreateArgs {
@@ -33,6 +34,9 @@ pub(super) struct CreateArgs {
     /// Copy another context
     #[arg(long, value_name = "CONTEXT")]
     from: Option<String>,
+    /// Address of a manager; repeat it for those that shoal takes if the first one fails
+    #[arg(long = "manager", value_name = "ADDRESS")]
+    managers: Vec<String>,
     /// Name of the context
     #[arg(value_name = "CONTEXT")]
     name: String,
@@ -49,6 +53,10 @@ impl CreateArgs {
             let mut entry = Entry::new(name);
             set_docker(contexts, &mut entry, &self.docker)?;
             entry
+        } else if self.from.is_none() && !self.managers.is_empty() {
+            let mut entry = Entry::new(name);
+            entry.set_docker("", false, Vec::new());
+            entry
         } else {
             let source = match &self.from {
                 Some(source) => source.clone(),
@@ -56,6 +64,7 @@ impl CreateArgs {
             };
             contexts.get(&source)?.renamed(name)
         };
+        set_managers(&mut entry, &self.docker, &self.managers)?;
         if let Some(description) = &self.description {
             entry.set_description(description);
         }
@@ -73,7 +82,8 @@ impl CreateArgs {
 
 Example:
   shoal context update prod --description 'The shop'
-  shoal context update prod --docker host=ssh://me@other"
+  shoal context update prod --docker host=ssh://me@other
+  shoal context update prod --manager ssh://me@m2 --manager ssh://me@m3"
 )]
 pub(super) struct UpdateArgs {
     /// Description of the context
@@ -82,6 +92,9 @@ pub(super) struct UpdateArgs {
     /// Address of the daemon and the files for TLS; replaces all of them
     #[arg(long, value_name = "KEY=VALUE,...")]
     docker: Vec<String>,
+    /// Address of a manager; repeat it for those that shoal takes if the first one fails; replaces all
+    #[arg(long = "manager", value_name = "ADDRESS")]
+    managers: Vec<String>,
     /// Name of the context
     #[arg(value_name = "CONTEXT")]
     name: String,
@@ -100,11 +113,28 @@ impl UpdateArgs {
         if !self.docker.is_empty() {
             set_docker(contexts, &mut entry, &self.docker)?;
         }
+        set_managers(&mut entry, &self.docker, &self.managers)?;
         contexts.store.save(&entry)?;
+        if !self.docker.is_empty() || !self.managers.is_empty() {
+            contexts.store.forget(name)?;
+        }
         output::line(name)?;
         output::note(format!("Successfully updated context \"{name}\""));
         Ok(())
     }
+}
+
+/// Applies the values of `--manager`. A host that `--docker` has just set precedes them.
+fn set_managers(entry: &mut Entry, docker: &[String], managers: &[String]) -> anyhow::Result<()> {
+    if managers.is_empty() {
+        return Ok(());
+    }
+
+    let mut addresses = managers.to_vec();
+    if !docker.is_empty() && !entry.host().is_empty() {
+        addresses.insert(0, entry.host().to_owned());
+    }
+    entry.set_managers(&addresses, None)
 }
 
 /// Replaces the address of the daemon by the values of `--docker`.
@@ -142,6 +172,11 @@ pub(super) fn set_docker(
         let skip_verify = source.metadata.truth("Endpoints.docker.SkipTLSVerify");
         let files = source.files.iter().filter(|file| file.endpoint == DOCKER);
         entry.set_docker(source.host(), skip_verify, files.cloned().collect());
+
+        let managers = source.managers();
+        if !managers.is_empty() {
+            entry.set_managers(&managers, source.cluster())?;
+        }
         return Ok(());
     }
 

@@ -132,6 +132,9 @@ fn inspected(contexts: &Contexts<'_>, name: &str) -> anyhow::Result<Value> {
 
     let mut object = entry.metadata.clone();
     crate::look::set(&mut object, "TLSMaterial", json!(files));
+    if !entry.managers().is_empty() {
+        crate::look::set(&mut object, "Managers", contexts.store.managers(name)?);
+    }
     let storage = json!({"MetadataPath": metadata, "TLSPath": tls});
     crate::look::set(&mut object, "Storage", storage);
     Ok(object)

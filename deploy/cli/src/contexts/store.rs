@@ -1,6 +1,9 @@
 //! The folder in which the docker CLI stores contexts. Below `contexts`, the metadata of a context
 //! is `meta/ID/meta.json`, and its TLS files are `tls/ID/ENDPOINT/FILE`. The id is the SHA-256 digest
 //! of the name.
+//!
+//! A context with a list of managers has it in `Metadata.Shoal`, which the docker CLI keeps but
+//! ignores.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -10,14 +13,18 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::client::endpoint::{Endpoint, tls};
+use crate::client::{Client, Managers, Scope};
 use crate::credentials::config_file;
-use crate::look::{Look as _, set};
+use crate::look::{Look as _, object_at, set};
 
 /// Name of the context that stands for the flags, the environment and the default socket.
 pub(crate) const DEFAULT: &str = "default";
 
 /// Endpoint of a context that leads to the daemon. Other programs may store further endpoints.
 pub(super) const DOCKER: &str = "docker";
+
+/// File beside `meta.json` in which commands keep their knowledge of the context's cluster.
+const MEMORY: &str = "managers.json";
 
 /// TLS file of a context, such as `docker/ca.pem`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,10 +72,50 @@ impl Entry {
         set(&mut self.metadata, "Metadata.Description", text);
     }
 
-    /// Replaces the address of the daemon and the files for it.
+    /// Returns the addresses of the managers, or none if the context names a single daemon.
+    pub(super) fn managers(&self) -> Vec<String> {
+        let managers = self.metadata.texts("Metadata.Shoal.Managers");
+        // `docker context update` replaces the host, and leaves the list of the former cluster.
+        match managers.first() {
+            Some(first) if first == self.host() => managers,
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the id of the managers' cluster, if the maker of the context knew it.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        Some(self.metadata.text("Metadata.Shoal.Cluster")).filter(|id| !id.is_empty())
+    }
+
+    /// Replaces the managers. The first one becomes the host, and the files for TLS stay.
+    pub(super) fn set_managers(
+        &mut self,
+        addresses: &[String],
+        cluster: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let first = addresses.first().context("a context needs a manager")?;
+        let mut managers = Vec::new();
+        for address in addresses {
+            Endpoint::parse(address, None)?;
+            if !managers.contains(&address) {
+                managers.push(address);
+            }
+        }
+
+        let mut shoal = json!({"Managers": managers});
+        if let Some(cluster) = cluster {
+            set(&mut shoal, "Cluster", cluster);
+        }
+        set(&mut self.metadata, "Metadata.Shoal", shoal);
+        set(&mut self.metadata, "Endpoints.docker.Host", first.as_str());
+        Ok(())
+    }
+
+    /// Replaces the address of the daemon and the files for it, and removes the list of managers.
     pub(super) fn set_docker(&mut self, host: &str, skip_verify: bool, files: Vec<TlsFile>) {
         let endpoint = json!({"Host": host, "SkipTLSVerify": skip_verify});
         set(&mut self.metadata, "Endpoints.docker", endpoint);
+        object_at(&mut self.metadata, "Metadata").remove("Shoal");
         self.files.retain(|file| file.endpoint != DOCKER);
         self.files.extend(files);
     }
@@ -166,14 +213,58 @@ impl Store {
         Ok(())
     }
 
+    /// Removes the addresses and the cluster's id that commands have learned for a context.
+    pub(super) fn forget(&self, name: &str) -> anyhow::Result<()> {
+        let path = self.metadata_folder(name).join(MEMORY);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error).with_context(|| format!("cannot remove {}", path.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
         remove(&self.metadata_folder(name))?;
         remove(&self.tls_folder(name))
     }
 
-    /// Returns the daemon to which a context leads.
-    pub(crate) fn endpoint(&self, name: &str) -> anyhow::Result<Endpoint> {
+    /// Returns a client of the daemon or the managers to which a context leads.
+    pub(crate) fn client(&self, name: &str, scope: Scope) -> anyhow::Result<Client> {
         let entry = self.get(name)?;
+        let client = match self.failover(name, &entry) {
+            Some(managers) => Client::of_managers(managers, scope),
+            None => {
+                let host = match entry.host() {
+                    "" => crate::host::default_host(),
+                    host => host.to_owned(),
+                };
+                Endpoint::parse(&host, self.tls(name, &entry).as_ref()).map(Client::new)
+            }
+        };
+        client.with_context(|| format!("context \"{name}\" is invalid"))
+    }
+
+    /// Returns the named and the learned addresses of a context's managers, the context's host
+    /// first. Returns none for a context that names a single daemon.
+    pub(crate) fn managers(&self, name: &str) -> anyhow::Result<Vec<String>> {
+        let managers = self.failover(name, &self.get(name)?);
+        Ok(managers.iter().flat_map(Managers::addresses).collect())
+    }
+
+    fn failover(&self, name: &str, entry: &Entry) -> Option<Managers> {
+        let named = Some(entry.managers()).filter(|named| !named.is_empty())?;
+        Some(Managers {
+            context: name.to_owned(),
+            named,
+            cluster: entry.cluster().map(str::to_owned),
+            tls: self.tls(name, entry),
+            memory_path: self.metadata_folder(name).join(MEMORY),
+        })
+    }
+
+    /// Returns `None` for a context without TLS.
+    fn tls(&self, name: &str, entry: &Entry) -> Option<tls::Settings> {
         let endpoint = entry.metadata.at("Endpoints.docker");
         let folder = self.tls_folder(name).join(DOCKER);
         let file = |name| Some(folder.join(name)).filter(|path| path.exists());
@@ -184,12 +275,7 @@ impl Store {
             key: file("key.pem"),
         };
         let uses_tls = !settings.verify || entry.files.iter().any(|file| file.endpoint == DOCKER);
-        let host = match entry.host() {
-            "" => crate::host::default_host(),
-            host => host.to_owned(),
-        };
-        Endpoint::parse(&host, uses_tls.then_some(&settings))
-            .with_context(|| format!("context \"{name}\" is invalid"))
+        uses_tls.then_some(settings)
     }
 }
 
@@ -293,7 +379,11 @@ mod tests {
         assert_eq!(found.host(), "unix:///run/x.sock");
         assert_eq!(found.metadata.text("Endpoints.other.Host"), "kept");
         assert_eq!(
-            store.endpoint("web").unwrap().to_string(),
+            store
+                .client("web", Scope::Cluster)
+                .unwrap()
+                .endpoint()
+                .to_string(),
             "unix:///run/x.sock"
         );
 

@@ -107,3 +107,80 @@ fn a_context_in_use_is_removed_only_by_force() {
         );
     });
 }
+
+/// Runs `shoal context LINE`.
+fn run(contexts: &Contexts<'_>, line: &str) -> anyhow::Result<()> {
+    let command = ContextArgs::augment_args(clap::Command::new("context"));
+    let matches = command.try_get_matches_from(["context"].into_iter().chain(line.split(' ')))?;
+    let args: ContextArgs = clap::FromArgMatches::from_arg_matches(&matches)?;
+    args.run(contexts.flags, contexts.folder)
+}
+
+#[test]
+fn flags_name_the_managers_of_which_the_first_is_dockers_host() {
+    with_contexts(|contexts| {
+        for (line, expected) in [
+            (
+                "create one --manager ssh://a --manager ssh://b --manager ssh://a",
+                "ssh://a ssh://b",
+            ),
+            (
+                "create two --docker host=ssh://c --manager ssh://d",
+                "ssh://c ssh://d",
+            ),
+            ("create copy --from one", "ssh://a ssh://b"),
+            ("update copy --docker from=two", "ssh://c ssh://d"),
+            ("update one --description shop", "ssh://a ssh://b"),
+            (
+                "update one --manager ssh://b --manager ssh://e",
+                "ssh://b ssh://e",
+            ),
+            ("update one --docker host=ssh://b", ""),
+        ] {
+            run(contexts, line).unwrap();
+            let name = line.split(' ').nth(1).unwrap();
+            let managers = contexts.store.managers(name).unwrap();
+            assert_eq!(managers.join(" "), expected, "{line}");
+        }
+        assert_eq!(contexts.store.get("two").unwrap().host(), "ssh://c");
+
+        assert!(run(contexts, "create bad --manager ssh://a --manager foo://b").is_err());
+        assert!(!contexts.store.has("bad"));
+    });
+}
+
+#[test]
+fn a_host_that_docker_has_replaced_voids_the_managers() {
+    with_contexts(|contexts| {
+        run(contexts, "create prod --manager ssh://a --manager ssh://b").unwrap();
+        let mut entry = contexts.store.get("prod").unwrap();
+        entry.metadata["Endpoints"]["docker"]["Host"] = json!("ssh://test");
+        contexts.store.save(&entry).unwrap();
+
+        assert!(contexts.store.managers("prod").unwrap().is_empty());
+    });
+}
+
+#[test]
+fn saved_managers_replace_the_named_and_the_learned_ones() {
+    with_contexts(|contexts| {
+        let hosts = ["ssh://a".to_owned(), "ssh://b".to_owned()];
+        let selected = || ConfigFile::read(&contexts.folder.join("config.json")).unwrap();
+        save_managers(contexts.folder, "prod", &hosts, false).unwrap();
+        assert_eq!(selected().current_context(), None);
+
+        let memory = json!({"Named": hosts, "Learned": {"id": "ssh://c"}});
+        let path = contexts.store.metadata_folder("prod").join("managers.json");
+        std::fs::write(path, memory.to_string()).unwrap();
+        run(contexts, "update prod --description shop").unwrap();
+        assert_eq!(contexts.store.managers("prod").unwrap().len(), 3);
+
+        save_managers(contexts.folder, "prod", &hosts, true).unwrap();
+        assert_eq!(contexts.store.managers("prod").unwrap(), hosts);
+        assert_eq!(contexts.store.get("prod").unwrap().description(), "shop");
+        assert_eq!(selected().current_context(), Some("prod"));
+
+        assert!(save_managers(contexts.folder, "default", &hosts, false).is_err());
+        assert!(save_managers(contexts.folder, "empty", &[], false).is_err());
+    });
+}

@@ -192,6 +192,15 @@ impl Channel {
     }
 }
 
+impl Drop for Channel {
+    /// Kills an `ssh` that has got no answer, because it would go on waiting for a silent machine.
+    fn drop(&mut self) {
+        if let Some(exited) = &self.exited {
+            exited.abort();
+        }
+    }
+}
+
 impl AsyncRead for Channel {
     fn poll_read(
         self: Pin<&mut Self>,
