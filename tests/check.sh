@@ -135,7 +135,8 @@ lints() {
   step clippy has_no_warnings
   step format cargo fmt --all --check
   step shellcheck shellcheck .ci/run deploy/{debian/{postinst,postrm,prerm},package,quickstart} \
-    tests/{run,*.sh,vm,vm-*} tests/builds/toolchain/bin/* deploy/examples/{import-busybox,*/*.sh}
+    tests/{run,*.sh,vm,vm-*} tests/builds/toolchain/bin/* deploy/provision/src/*.sh tests/machines/* \
+    deploy/examples/{import-busybox,*/*.sh}
   step "dashboard: types, lints, format and libraries" npm --prefix deploy/dashboard run --silent check
   step "dashboard: unit tests" npm --prefix deploy/dashboard test --silent
   step "licenses and sources" cargo deny --log-level error --locked check licenses bans sources

@@ -199,6 +199,8 @@ need_live() {
   need e2fsprogs xfsprogs
   need_servers
   need_pebble
+  need_sshd
+  need sudo
   need_python_clients
   need_browser
   if has micromamba; then

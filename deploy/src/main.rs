@@ -3,6 +3,7 @@
 
 mod command;
 mod daemon;
+mod machine_step;
 mod registry;
 
 use std::ffi::{OsStr, OsString};

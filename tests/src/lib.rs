@@ -8,6 +8,7 @@ pub mod command;
 pub mod follower;
 pub mod image;
 pub mod lab;
+pub mod machines;
 pub mod mounts;
 pub mod postgres;
 pub mod registry;

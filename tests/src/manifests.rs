@@ -165,11 +165,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-model", "shoal-api-types"],
     ),
     ("shoal-doctor", &["shoal-proto"]),
+    ("shoal-provision", &["shoal-api-types", "shoal-proto"]),
     ("shoal-dashboard", &["shoal-kit"]),
     (
         "shoal-cli",
         &[
             "shoal-dashboard",
+            "shoal-provision",
             "shoal-sbom",
             "shoal-doctor",
             "shoal-compose",
@@ -234,6 +236,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-api",
             "shoal-cli",
             "shoal-lab",
+            "shoal-provision",
             "shoal-doctor",
         ],
     ),

@@ -32,11 +32,16 @@ impl Context {
         folder: &Path,
         scope: Scope,
     ) -> anyhow::Result<Self> {
-        Ok(Self {
-            client: host.client(folder, scope)?,
+        Ok(Self::of_client(host.client(folder, scope)?, folder))
+    }
+
+    /// Creates a context for a daemon that the flags do not select.
+    pub(crate) fn of_client(client: Client, folder: &Path) -> Self {
+        Self {
+            client,
             logins: Logins::new(folder),
             folder: folder.to_owned(),
-        })
+        }
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -100,9 +100,21 @@ impl Contexts<'_> {
     }
 }
 
+/// Returns the addresses of a context's managers, or that of its single daemon; `None` if there is no such context.
+pub(crate) fn managers(folder: &Path, name: &str) -> anyhow::Result<Option<Vec<String>>> {
+    let store = Store::new(folder);
+    if !store.has(name) {
+        return Ok(None);
+    }
+    let managers = store.managers(name)?;
+    Ok(Some(match managers.is_empty() {
+        true => vec![store.get(name)?.host().to_owned()],
+        false => managers,
+    }))
+}
+
 /// Creates a context with the managers at `hosts`, or replaces the managers of an existing one. The
 /// docker CLI uses the first of them. `folder` is the folder with the client's configuration.
-#[cfg_attr(not(test), expect(dead_code, reason = "no command adds machines yet"))]
 pub(crate) fn save_managers(
     folder: &Path,
     name: &str,

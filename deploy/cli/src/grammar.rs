@@ -17,6 +17,7 @@ use super::dashboard::DashboardArgs;
 use super::doctor::{DoctorArgs, ExamineMachine};
 use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
+use super::machine::MachineArgs;
 use super::payload::{Kind, PayloadArgs};
 use super::refused::{self, RefusedArgs};
 use super::route::RouteArgs;
@@ -88,6 +89,7 @@ enum TopCommand {
     Login(login::LoginArgs),
     Logout(logout::LogoutArgs),
     Logs(view::LogsArgs),
+    Machine(MachineArgs),
     Man(manual::ManualArgs),
     Manifest(manifest::ManifestArgs),
     Network(network::NetworkArgs),
@@ -158,6 +160,7 @@ impl Cli {
         let command = match self.command {
             TopCommand::Completion(args) => return args.run(program).await,
             TopCommand::Context(args) => return args.run(&self.host, &folder),
+            TopCommand::Machine(args) => return Box::pin(args.run(&self.host, &folder)).await,
             TopCommand::Man(args) => return args.run(program),
             command => command,
         };
@@ -249,6 +252,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
         "Cluster",
         &[
             "swarm",
+            "machine",
             "node",
             "service",
             "stack",

@@ -46,6 +46,7 @@ pub mod listing;
 mod login;
 mod logout;
 pub mod look;
+mod machine;
 mod manifest;
 mod manual;
 mod network;

@@ -1,6 +1,6 @@
 //! The `node` command: shows and changes the nodes of the cluster.
 
-mod drain;
+pub(crate) mod drain;
 mod stats;
 
 use clap::{Args, Subcommand};
@@ -217,12 +217,33 @@ async fn update(context: &Context, node: &Document<Node>, spec: NodeSpec) -> any
         .await
 }
 
+/// Changes the spec of a node, unless it is as wanted. A node's reports raise its version, so a conflict is tried again.
+pub(crate) async fn change(
+    context: &Context,
+    name: &str,
+    edit: impl Fn(&mut NodeSpec),
+) -> anyhow::Result<()> {
+    loop {
+        let before = node(context, name).await?;
+        let mut spec = before.spec.clone();
+        edit(&mut spec);
+        if spec == before.spec {
+            return Ok(());
+        }
+
+        let result = update(context, &before, spec).await;
+        if result.is_ok() || node(context, name).await?.meta.version == before.meta.version {
+            return result;
+        }
+    }
+}
+
 /// Lets a drained or paused node take tasks again.
 pub(crate) async fn activate(context: &Context, name: &str) -> anyhow::Result<()> {
-    let node = node(context, name).await?;
-    let mut spec = node.spec.clone();
-    spec.availability = "active".to_owned();
-    update(context, &node, spec).await
+    change(context, name, |spec| {
+        spec.availability = "active".to_owned()
+    })
+    .await
 }
 
 async fn set_role(context: &Context, names: &[String], role: &str) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ mod backup;
 mod ca;
 mod settings;
 mod token;
+mod upgrade;
 
 use std::io::BufRead as _;
 
@@ -46,6 +47,7 @@ enum SwarmCommand {
     Unlock(UnlockArgs),
     UnlockKey(UnlockKeyArgs),
     Update(UpdateArgs),
+    Upgrade(upgrade::UpgradeArgs),
 }
 
 /// Flags of `swarm init` and `swarm update` that change the cluster's spec.
@@ -437,6 +439,7 @@ impl SwarmArgs {
             SwarmCommand::Backup(args) => args.run(context).await,
             SwarmCommand::Restore(args) => args.run(context).await,
             SwarmCommand::Unlock(args) => args.run(context).await,
+            SwarmCommand::Upgrade(args) => Box::pin(args.run(context)).await,
             SwarmCommand::UnlockKey(args) => args.run(context).await,
             SwarmCommand::Update(args) => args.run(context).await,
         }

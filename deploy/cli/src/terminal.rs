@@ -87,6 +87,22 @@ impl Prompt {
     }
 }
 
+/// Reads one line, which a terminal asks for and does not show. Unlike a [`Prompt`], it leaves later lines to others.
+pub(crate) fn read_secret(question: &str) -> anyhow::Result<String> {
+    let hidden = stdin_is_terminal().then(Hidden::enter).transpose()?;
+    if hidden.is_some() {
+        output::text(question)?;
+    }
+    let mut line = String::new();
+    std::io::stdin()
+        .read_line(&mut line)
+        .context("cannot read standard input")?;
+    if hidden.is_some() {
+        output::line("")?;
+    }
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 pub(crate) fn stdin_is_terminal() -> bool {
     rustix::termios::isatty(std::io::stdin())
 }

@@ -126,6 +126,8 @@ checks! {
         "an overlay network sends unencrypted traffic over public addresses";
     NETWORK_FULL = "network-full", Warning,
         "an overlay network has used 80 % of its addresses, and does not grow by itself";
+    LEVEL_HELD = "level-held", Note,
+        "the level is held for the way back from an upgrade: finish it once you trust the release";
 
     // Volumes
     VOLUME_DEFAULT = "volume-default", Note,

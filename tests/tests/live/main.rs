@@ -47,6 +47,7 @@ mod inspect;
 mod jobs;
 mod killed;
 mod logs;
+mod machines;
 mod macvlan;
 mod manual;
 mod mesh;

@@ -3,6 +3,8 @@
 //!
 //! `SHOAL_RELEASED` is the path of the old release's program. `tests/run upgrade PROGRAM` sets it.
 
+mod command;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

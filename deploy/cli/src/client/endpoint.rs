@@ -1,7 +1,7 @@
 //! The ways to reach a daemon: a Unix socket, TCP, TLS and SSH. The rest of the client sees only
 //! [`Endpoint`] and the [`Stream`] that it opens.
 
-mod ssh;
+pub(crate) mod ssh;
 mod tcp;
 pub(crate) mod tls;
 
@@ -24,6 +24,8 @@ pub enum Endpoint {
     Tcp(tcp::Address),
     Tls(Box<tls::Server>),
     Ssh(ssh::Remote),
+    /// A socket that root reaches through an open login.
+    Shell(crate::machine::shell::Dial),
 }
 
 impl Endpoint {
@@ -89,13 +91,14 @@ impl Endpoint {
                 }
             }
             Self::Ssh(remote) => Ok(Box::new(remote.connect()?)),
+            Self::Shell(dial) => dial.connect().await,
         }
     }
 
     /// Returns the value of the header `Host`.
     pub(super) fn host_header(&self) -> String {
         match self {
-            Self::Unix(_) | Self::Ssh(_) => "api.moby.localhost".to_owned(),
+            Self::Unix(_) | Self::Ssh(_) | Self::Shell(_) => "api.moby.localhost".to_owned(),
             Self::Tcp(address) => address.to_string(),
             Self::Tls(server) => server.address.to_string(),
         }
@@ -104,7 +107,7 @@ impl Endpoint {
     /// Returns the text that precedes the path of each request.
     pub(super) fn base_path(&self) -> &str {
         match self {
-            Self::Unix(_) | Self::Ssh(_) => "",
+            Self::Unix(_) | Self::Ssh(_) | Self::Shell(_) => "",
             Self::Tcp(address) => &address.base_path,
             Self::Tls(server) => &server.address.base_path,
         }
@@ -122,7 +125,7 @@ impl Endpoint {
                 "{failed}: the answer is not HTTP. If the daemon expects TLS, use --tlsverify or set \
                  DOCKER_TLS_VERIFY=1"
             ),
-            Self::Unix(_) | Self::Tcp(_) | Self::Ssh(_) => error.context(failed),
+            Self::Unix(_) | Self::Tcp(_) | Self::Ssh(_) | Self::Shell(_) => error.context(failed),
         }
     }
 
@@ -159,6 +162,7 @@ impl std::fmt::Display for Endpoint {
                 )
             }
             Self::Ssh(remote) => write!(formatter, "ssh://{remote}"),
+            Self::Shell(dial) => dial.fmt(formatter),
         }
     }
 }

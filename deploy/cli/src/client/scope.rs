@@ -29,7 +29,8 @@ const COMMANDS: [(Scope, &str); 2] = [
         Scope::FirstManager,
         "attach, checkpoint, commit, compose, container, create, kill, pause, rename, restart, rm, \
          rmi, run, start, stop, unpause, update, wait, builder prune, image prune, image rm, \
-         network connect, network disconnect, network prune, swarm init, swarm join, swarm leave, \
+         network connect, network create, network disconnect, network prune, network rm, \
+         swarm init, swarm join, swarm leave, \
          swarm restore, swarm unlock, system prune, volume create, volume prune, volume rm",
     ),
 ];

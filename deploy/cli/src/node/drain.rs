@@ -14,7 +14,7 @@ use crate::tasks::data::announce_drain;
 use crate::volume::cluster;
 
 /// Move all tasks and their volumes off a node, and wait until it is empty
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = "Example:
   shoal node drain --deadline 5m w1
   shoal node drain --keep-volumes w1             before a reboot
@@ -35,6 +35,27 @@ pub(super) struct DrainArgs {
     quiet: bool,
     /// Node name or ID
     node: String,
+}
+
+/// A drain waits only for volumes that cannot move.
+#[derive(Debug)]
+pub(crate) struct Stuck(String);
+
+impl std::fmt::Display for Stuck {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Stuck {}
+
+/// Drains a node with its volumes, and waits until it is empty.
+pub(crate) async fn completely(context: &Context, node: &str) -> anyhow::Result<()> {
+    let args = DrainArgs {
+        node: node.to_owned(),
+        ..DrainArgs::default()
+    };
+    args.run(context).await
 }
 
 impl DrainArgs {
@@ -68,7 +89,7 @@ impl DrainArgs {
                 news(&shown, &status).iter().try_for_each(output::line)?;
             }
             if status.is_stuck {
-                return Err(fail(1, obstacles(&status, &self.node)));
+                return Err(Stuck(obstacles(&status, &self.node)).into());
             }
             if status.tasks.is_empty() && status.volumes.is_empty() {
                 return output::line(format!("Node {} is drained.", self.node));

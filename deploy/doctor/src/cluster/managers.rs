@@ -7,7 +7,8 @@ use shoal_proto::object::User;
 use super::{Cluster, Node};
 use crate::certificate::Validity;
 use crate::check::{
-    AUTOLOCK, BACKUP, FEW_NODES, MANAGER_COUNT, MANAGER_DIVERGED, MANAGER_UNREACHABLE, NO_LEADER,
+    AUTOLOCK, BACKUP, FEW_NODES, LEVEL_HELD, MANAGER_COUNT, MANAGER_DIVERGED, MANAGER_UNREACHABLE,
+    NO_LEADER,
 };
 use crate::finding::{Finding, Object};
 use crate::shell::{RESTART, quote};
@@ -34,6 +35,9 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
 
     if !cluster.spec.auto_lock_managers {
         findings.push(AUTOLOCK.found(&object, "", "shoal swarm update --autolock"));
+    }
+    if cluster.spec.holds_level() {
+        findings.push(LEVEL_HELD.found(&object, "", "shoal swarm upgrade --finish"));
     }
     if let Some(root) = cluster.root {
         findings.extend(root.check(cluster.now, &object, "the root", "shoal swarm ca --rotate"));

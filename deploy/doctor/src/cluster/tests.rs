@@ -199,6 +199,13 @@ fn the_newest_backup_of_any_node_counts() {
 }
 
 #[test]
+fn a_held_level_is_recalled() {
+    let hold = (shoal_proto::extension::HOLD_LEVEL.into(), "true".into());
+    let found = after(|cluster| cluster.spec.labels.extend([hold]));
+    assert_only(&found, "level-held", "upgrade --finish");
+}
+
+#[test]
 fn open_and_old_keys_are_found() {
     let found = after(|cluster| cluster.spec.auto_lock_managers = false);
     assert_only(&found, "autolock", "--autolock");

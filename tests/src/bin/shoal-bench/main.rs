@@ -2,7 +2,8 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [scale] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [routes] [overlay] [compose] [dashboard] [scan] [volumes]`.
+//! [images] [spread] [builds] [crowded] [ports] [routes] [overlay] [compose] [dashboard] [scan] [volumes]
+//! [machines]`.
 //! The default is to run all benchmarks.
 
 mod agents;
@@ -17,6 +18,7 @@ mod failover;
 mod figures;
 mod idle;
 mod images;
+mod machines;
 mod memory;
 mod overlay;
 mod ports;
@@ -34,7 +36,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 29] = [
+const GROUPS: [Group; 30] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -63,6 +65,7 @@ const GROUPS: [Group; 29] = [
     ("scan", scan::measure),
     ("volumes-files", volumes::files),
     ("volumes-database", volumes::database),
+    ("machines", machines::measure),
     ("backups", backups::changes),
 ];
 

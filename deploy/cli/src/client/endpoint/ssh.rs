@@ -41,7 +41,7 @@ pub struct Remote {
 
 impl Remote {
     /// Parses the part of an address after `ssh://`.
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         if text.contains('?') {
             return Err("query parameters are not allowed");
         }
@@ -80,7 +80,12 @@ impl Remote {
         })
     }
 
-    fn arguments(&self) -> Vec<String> {
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Returns the options of `ssh` for the user and the port.
+    pub(crate) fn login_options(&self) -> Vec<String> {
         let mut arguments = Vec::new();
         if let Some(user) = &self.user {
             arguments.extend(["-l".to_owned(), user.clone()]);
@@ -88,6 +93,11 @@ impl Remote {
         if let Some(port) = self.port {
             arguments.extend(["-p".to_owned(), port.to_string()]);
         }
+        arguments
+    }
+
+    fn arguments(&self) -> Vec<String> {
+        let mut arguments = self.login_options();
         let options = ["-o", "ConnectTimeout=30", "-o", "BatchMode=yes", "-T", "--"];
         arguments.extend(options.map(str::to_owned));
         arguments.extend([self.host.clone(), self.far_command()]);
@@ -163,7 +173,7 @@ fn decoded(text: &str) -> String {
 }
 
 /// Quotes a text for a shell.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@%+,".contains(&byte);
     if text.bytes().all(is_plain) {
         return text.to_owned();

@@ -20,6 +20,10 @@ use crate::output;
 /// gets the manager's reason.
 const CHOICE_LIMIT: Duration = Duration::from_secs(15);
 
+/// Time before another manager may serve a command that concerns one machine. A lost packet or a slow
+/// login of the first manager must not lead such a command to other containers.
+const ENGINE_PATIENCE: Duration = Duration::from_millis(2500);
+
 /// Time after which a command that cannot move tells why it waits.
 const WAIT_NOTE_DELAY: Duration = Duration::from_secs(3);
 
@@ -109,8 +113,14 @@ impl Failover {
 
     /// Returns the first manager whose probe succeeds.
     async fn race(&self, preferred: usize) -> Result<(usize, Probe), Failures> {
-        let probe = |index| async move { (index, self.probe(index).await) };
         let start = Instant::now();
+        let probe = |index| async move {
+            let result = self.probe(index).await;
+            if self.scope == Scope::Engine && index != preferred {
+                sleep_until(start + ENGINE_PATIENCE).await;
+            }
+            (index, result)
+        };
         let mut others = Vec::from_iter((0..self.managers.len()).filter(|one| *one != preferred));
         let mut probes = FuturesUnordered::from_iter([probe(preferred)]);
         let mut failures = Failures::new();

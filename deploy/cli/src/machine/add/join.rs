@@ -1,0 +1,233 @@
+//! Founds the cluster on an installed machine, or joins the machine to it.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use serde_json::json;
+use shoal_api_types::{InitBody, JoinBody, Labels, LimitedToken, Node, TokenSpec};
+use shoal_provision::add::{Action, Role};
+use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of};
+use tokio::sync::Mutex;
+
+use super::prepare::Candidate;
+use crate::client::status_of;
+use crate::context::Context;
+use crate::machine::daemon::{Membership, eventually};
+use crate::machine::selection::TOKENS;
+use crate::node;
+
+const TOKEN_LIFE_NS: i64 = 10 * 60 * 1_000_000_000;
+const READY_LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Args)]
+pub(super) struct Addresses {
+    /// Interface at which the nodes reach each other, or the address of a single machine (default: the one that
+    /// leads to the managers)
+    #[arg(
+        long,
+        value_name = "INTERFACE|IP",
+        default_value = "",
+        hide_default_value = true
+    )]
+    advertise_addr: String,
+    /// Port of the managers; Docker's swarm on the same machines needs another one
+    #[arg(long, default_value_t = 2377, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// Port for traffic between containers in a new cluster (default 4789)
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u32).range(1024..=49151))]
+    data_path_port: Option<u32>,
+}
+
+impl Addresses {
+    pub(super) fn check(&self, machines: usize) -> anyhow::Result<()> {
+        ensure!(
+            machines == 1 || self.advertise_addr.parse::<IpAddr>().is_err(),
+            "several machines cannot advertise one address: name an interface, or add them one by one"
+        );
+        Ok(())
+    }
+
+    fn listen(&self) -> String {
+        format!("0.0.0.0:{}", self.port)
+    }
+}
+
+pub(super) struct Joiner<'a> {
+    cluster: &'a Context,
+    addresses: &'a Addresses,
+    labels: Labels,
+    /// Held while a manager joins, because raft changes its members one at a time.
+    manager_turn: Mutex<()>,
+}
+
+impl<'a> Joiner<'a> {
+    pub(super) fn new(cluster: &'a Context, addresses: &'a Addresses, labels: Labels) -> Self {
+        Self {
+            cluster,
+            addresses,
+            labels,
+            manager_turn: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn found(&self, machine: &Candidate<'_>) -> anyhow::Result<()> {
+        machine.row.say("founding the cluster");
+        let client = machine.shell.client(None);
+        let init = async |advertise_addr: String| {
+            let body = InitBody {
+                listen_addr: self.addresses.listen(),
+                advertise_addr,
+                data_path_port: self.addresses.data_path_port.unwrap_or_default(),
+                ..InitBody::default()
+            };
+            client.post("/swarm/init").body(json!(body)).done().await
+        };
+
+        // The daemon does not choose among several addresses. The one at which ssh has arrived is then the best guess.
+        let given = &self.addresses.advertise_addr;
+        let guess = machine
+            .shell
+            .master
+            .address
+            .filter(|address| given.is_empty() && !address.is_loopback());
+        match (init(given.clone()).await, guess) {
+            (Err(error), Some(address)) if status_of(&error) == Some(400) => {
+                init(address.to_string()).await
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Makes a machine a ready node with the labels.
+    pub(super) async fn settle(
+        &self,
+        machine: &Candidate<'_>,
+        action: Action,
+    ) -> anyhow::Result<()> {
+        let _turn = match action {
+            Action::Join(Role::Manager) => Some(self.manager_turn.lock().await),
+            _ => None,
+        };
+        let node = machine.row.settle(self.enter(machine, action).await)?;
+        let role = if is_manager(&node) {
+            Role::Manager
+        } else {
+            Role::Worker
+        };
+        machine.row.say(&format!(
+            "ready as the {} {}",
+            role.as_str(),
+            crate::human::printable(name_of(&node))
+        ));
+        Ok(())
+    }
+
+    async fn enter(&self, machine: &Candidate<'_>, action: Action) -> anyhow::Result<Node> {
+        let mut labels = self.labels.clone();
+        labels.insert(LOGIN_LABEL.to_owned(), machine.shell.login().to_string());
+        if let Action::Join(role) = action {
+            machine.row.say("joining");
+            self.join(machine, role, labels.clone()).await?;
+        }
+
+        let id = Membership::of(&machine.shell.client(None)).await?.node_id;
+        let is_in = async || {
+            let node = self.cluster.node(&id).await?;
+            ensure!(is_ready(&node), "its state is {}", node.status.state);
+            ensure!(
+                !is_manager(&node) || is_reachable(&node),
+                "the leader does not reach it"
+            );
+            Ok(Node::clone(&node))
+        };
+        let node = eventually(READY_LIMIT, "the node is not ready", is_in).await?;
+        node::change(self.cluster, &id, |spec| spec.labels.extend(labels.clone())).await?;
+        Ok(node)
+    }
+
+    async fn join(
+        &self,
+        machine: &Candidate<'_>,
+        role: Role,
+        labels: Labels,
+    ) -> anyhow::Result<()> {
+        let managers = self.cluster.nodes().await?.into_iter().filter(is_reachable);
+        let remote_addrs =
+            Vec::from_iter(managers.filter_map(|node| Some(node.manager_status?.addr)));
+        check_reach(machine, &remote_addrs).await?;
+
+        let spec = TokenSpec {
+            role: role.as_str().to_owned(),
+            ttl: Some(TOKEN_LIFE_NS),
+            uses: Some(1),
+            labels,
+        };
+        let token: LimitedToken = self
+            .cluster
+            .client
+            .post(TOKENS)
+            .body(json!(spec))
+            .decode()
+            .await?;
+        let body = JoinBody {
+            listen_addr: self.addresses.listen(),
+            advertise_addr: self.addresses.advertise_addr.clone(),
+            remote_addrs,
+            join_token: token.token,
+            ..JoinBody::default()
+        };
+        let joined = machine
+            .shell
+            .client(None)
+            .post("/swarm/join")
+            .body(json!(body))
+            .done()
+            .await;
+
+        // The token expires by itself if this fails.
+        let _ = self
+            .cluster
+            .client
+            .delete(format!("{TOKENS}/{}", token.id))
+            .done()
+            .await;
+        joined.context("cannot join")
+    }
+}
+
+/// Fails unless the machine can connect to all managers. A join would succeed through any one of them.
+async fn check_reach(machine: &Candidate<'_>, managers: &[String]) -> anyhow::Result<()> {
+    let mut command = vec!["shoal", "machine-step", "reach"];
+    command.extend(managers.iter().map(String::as_str));
+    let blocked = machine.shell.text(&command).await?;
+    if !blocked.is_empty() {
+        bail!(
+            "{blocked}\nAllow that TCP port from this machine, on the manager and in the provider's firewall. If the \
+             address is the wrong one, found the cluster with --advertise-addr."
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn remove_remainder(cluster: &Context, remainder: &Node) -> anyhow::Result<()> {
+    node::change(cluster, &remainder.id, |spec| {
+        spec.role = Role::Worker.as_str().to_owned()
+    })
+    .await?;
+    let remove = async || {
+        cluster
+            .client
+            .delete(format!("/nodes/{}", remainder.id))
+            .query("force", 1)
+            .done()
+            .await
+    };
+    eventually(
+        READY_LIMIT,
+        "cannot remove the node of an interrupted join",
+        remove,
+    )
+    .await
+}

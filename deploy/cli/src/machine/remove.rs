@@ -1,0 +1,203 @@
+//! The command `machine rm`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use shoal_api_types::{ClusterVolume, DrainedVolume, NeededImage, Node};
+use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of, remove};
+
+use super::daemon::{Membership, eventually};
+use super::fleet::{self, LoginFlags};
+use super::shell::Shell;
+use super::{install, selection};
+use crate::client::Filters;
+use crate::context::Context;
+use crate::host::HostFlags;
+use crate::volume::cluster;
+use crate::{node, output};
+
+const STEP_LIMIT: Duration = Duration::from_secs(60);
+
+/// Move the tasks and volumes off machines, and take them out of the cluster
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Shoal stays installed, and no file of a machine's volumes is deleted unless it has moved. Repeat
+the command to complete an interrupted run.
+
+Example:
+  shoal machine rm w2"
+)]
+pub(super) struct RemoveArgs {
+    /// Go on although a machine has the only copy of a volume or an image
+    #[arg(long)]
+    abandon_data: bool,
+    #[command(flatten)]
+    logins: LoginFlags,
+    /// Names, IDs or logins of nodes
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<String>,
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self, host: &HostFlags, folder: &Path) -> anyhow::Result<()> {
+        let mut cluster = Context::new(host, folder)?;
+        let context_name = host.context_name(folder)?;
+        let nodes = cluster.nodes().await?;
+        self.logins.check(&nodes)?;
+        let mut leaving = Vec::new();
+        for name in &self.nodes {
+            let by_login = nodes
+                .iter()
+                .find(|node| node.spec.labels.get(LOGIN_LABEL) == Some(name));
+            let id = by_login.map_or(name, |node| &node.id);
+            leaving.push(cluster.node(id).await?.id.clone());
+        }
+
+        for id in &leaving {
+            let node = cluster.node(id).await?;
+            let removal = self.remove(&mut cluster, &context_name, &node).await;
+            removal.with_context(|| format!("cannot remove {}", name_of(&node)))?;
+            output::line(format!("Node {} is removed.", name_of(&node)))?;
+        }
+        Ok(())
+    }
+
+    async fn remove(
+        &self,
+        cluster: &mut Context,
+        context_name: &str,
+        node: &Node,
+    ) -> anyhow::Result<()> {
+        let nodes = cluster.nodes().await?;
+        remove::check_majority(node, &nodes)?;
+        // A node that is down cannot be drained, and its machine may be gone.
+        let shell = match is_ready(node) {
+            true => Some(fleet::open_one(node, &self.logins).await?),
+            false => None,
+        };
+        let successor = match cluster.info().await?.swarm.node_id == node.id {
+            true => Some(self.other_manager(node, &nodes).await?),
+            false => None,
+        };
+
+        self.check_data(cluster, node, shell.is_some()).await?;
+        if shell.is_some() {
+            self.drain(cluster, node).await?;
+            self.check_data(cluster, node, false).await?;
+        }
+
+        let staying = Vec::from_iter(successor.iter().map(|shell| shell.login().clone()));
+        let leaving = self.logins.of(node).ok();
+        selection::edit_managers(&cluster.folder, context_name, &staying, leaving.as_ref())?;
+        if let Some(shell) = successor {
+            *cluster = Context::of_client(shell.client(None), &cluster.folder);
+        }
+
+        if is_manager(node) {
+            demote(cluster, node).await?;
+        }
+        if let Some(shell) = shell {
+            leave(&shell, node).await?;
+            install::forget_upgrade(&shell).await?;
+        }
+        let request = cluster.client.delete(format!("/nodes/{}", node.id));
+        request.query("force", 1).done().await
+    }
+
+    /// Logs in to a manager that stays, because the daemon that the user has selected is about to leave.
+    async fn other_manager(&self, leaving: &Node, nodes: &[Node]) -> anyhow::Result<Shell> {
+        let others = || {
+            nodes
+                .iter()
+                .filter(|node| node.id != leaving.id && is_reachable(node))
+        };
+        let other = others()
+            .find(|node| self.logins.of(node).is_ok())
+            .or(others().next());
+        let other = other.context("no other manager is reachable")?;
+        let shell = fleet::open_one(other, &self.logins).await;
+        shell.with_context(|| format!("the command has to go on through {}", name_of(other)))
+    }
+
+    /// `before_drain` lets the volumes pass that a drain moves.
+    async fn check_data(
+        &self,
+        context: &Context,
+        node: &Node,
+        before_drain: bool,
+    ) -> anyhow::Result<()> {
+        if self.abandon_data {
+            return Ok(());
+        }
+        let volumes = cluster::known(context, &Filters::default()).await?;
+        let volumes: Vec<ClusterVolume> = volumes.context(
+            "the cluster does not know its volumes below level 4: finish its upgrade, or add --abandon-data",
+        )?;
+        let drained: Vec<DrainedVolume> = match before_drain {
+            true => {
+                context
+                    .client
+                    .get(format!("/shoal/v1/nodes/{}/volumes", node.id))
+                    .list()
+                    .await?
+            }
+            false => Vec::new(),
+        };
+        remove::check_volumes(node, &volumes, &drained)?;
+        if before_drain {
+            return Ok(());
+        }
+
+        // The nodes that have taken over the tasks may still be reporting their copies.
+        let has_copies = async || {
+            let images: Vec<NeededImage> = context.client.get("/shoal/v1/images").list().await?;
+            Ok(remove::check_images(node, &images)?)
+        };
+        eventually(STEP_LIMIT, "an image has no other copy", has_copies).await
+    }
+
+    async fn drain(&self, cluster: &Context, node: &Node) -> anyhow::Result<()> {
+        let name = cluster
+            .node(name_of(node))
+            .await
+            .ok()
+            .filter(|found| found.id == node.id);
+        match node::drain::completely(cluster, name.map_or(&node.id, |_| name_of(node))).await {
+            Err(error) if self.abandon_data && error.is::<node::drain::Stuck>() => Ok(()),
+            result => result,
+        }
+    }
+}
+
+async fn demote(cluster: &Context, node: &Node) -> anyhow::Result<()> {
+    // The drain may have taken long.
+    remove::check_majority(node, &cluster.nodes().await?)?;
+    let is_worker = async || {
+        node::change(cluster, &node.id, |spec| spec.role = "worker".to_owned()).await?;
+        let now = cluster.node(&node.id).await?;
+        ensure!(!is_manager(&now), "it is still among the managers");
+        Ok(())
+    };
+    eventually(STEP_LIMIT, "the node is not demoted", is_worker).await?;
+    output::line(format!("Node {} is demoted.", name_of(node)))
+}
+
+async fn leave(shell: &Shell, node: &Node) -> anyhow::Result<()> {
+    let client = shell.client(None);
+    let has_left = async || {
+        let membership = Membership::of(&client).await?;
+        if membership.is_inactive() {
+            return Ok(());
+        }
+        // A stale login may lead to a machine that is another node by now.
+        ensure!(
+            membership.node_id == node.id,
+            "{} leads to another node",
+            shell.login()
+        );
+        client.post("/swarm/leave").done().await
+    };
+    eventually(STEP_LIMIT, "the machine has not left", has_left).await
+}

@@ -1,0 +1,230 @@
+//! The command `swarm upgrade`.
+//!
+//! ## Design notes
+//! - Nothing is drained: containers survive a restart of their daemon, and a failed upgrade leaves no node closed.
+//! - The state of an upgrade lies on the machines: the digest of the program, and the marker of the guard
+//!   (`deploy/provision/src/guard.sh`). The cluster only has the hold on its level.
+
+mod cluster;
+mod lock;
+mod machine;
+mod trial;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::Args;
+use shoal_provision::layout::{BACKUP, GUARD};
+use shoal_provision::upgrade::{self, Marker};
+
+use crate::context::Context;
+use crate::machine::board::{Board, all_of, side_by_side};
+use crate::machine::fleet::{self, LoginFlags};
+use crate::machine::release::Release;
+use crate::output;
+use crate::parse::duration;
+use cluster::Cluster;
+use lock::Locks;
+
+/// Replace Shoal on all nodes, one after the other, through ssh
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Containers keep running. If a node fails with the new release, all nodes return to the former one.
+Repeat the command to complete an interrupted run.
+
+Example:
+  shoal swarm upgrade target/package
+  shoal swarm upgrade --login m1=root@192.0.2.1 target/package
+  shoal swarm upgrade --finish"
+)]
+pub(super) struct UpgradeArgs {
+    /// Return all nodes to the release from before the unfinished upgrade
+    #[arg(long, conflicts_with_all = ["finish", "release"])]
+    rollback: bool,
+    /// Give up the way back, and let the cluster use the features of the new release
+    #[arg(long, conflicts_with = "release")]
+    finish: bool,
+    /// Time for which each node must work before the next one follows
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = seconds)]
+    monitor: Duration,
+    /// Time in which a restarted node must be ready
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = seconds)]
+    timeout: Duration,
+    #[command(flatten)]
+    logins: LoginFlags,
+    /// Folder that 'deploy/package' has written
+    #[arg(required_unless_present_any = ["rollback", "finish"])]
+    release: Option<PathBuf>,
+}
+
+fn seconds(text: &str) -> anyhow::Result<Duration> {
+    let nanoseconds = duration::nanoseconds(text).map_err(|error| anyhow!("{error}"))?;
+    let time = u64::try_from(nanoseconds).map(Duration::from_nanos).ok();
+    time.filter(|time| time.as_secs() >= 1)
+        .context("expected at least 1s")
+}
+
+/// The times of a node's trial.
+#[derive(Debug, Clone, Copy)]
+struct Times {
+    timeout: Duration,
+    monitor: Duration,
+}
+
+impl Times {
+    /// Returns the time after which the guard returns by itself. A living client has decided by then.
+    fn patience(self) -> Duration {
+        2 * (self.timeout + self.monitor)
+    }
+}
+
+impl UpgradeArgs {
+    pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let release = self.release.as_deref().map(Release::open).transpose()?;
+        let members = match fleet::open(&context.client, &self.logins).await {
+            Err(error) if self.rollback => bail!(
+                "{error:#}\nIf the new release has broken the managers, run 'sh {GUARD} return' as root on each of them, \
+                 and repeat the command."
+            ),
+            members => members?,
+        };
+        let times = Times {
+            timeout: self.timeout,
+            monitor: self.monitor,
+        };
+        let board = Board::new();
+        let mut cluster = Cluster::new(
+            context,
+            members,
+            &board,
+            times,
+            super::unlock_key(context).await?,
+        )?;
+
+        let mut locks = Locks::take(cluster.managers()).await?;
+        let work = async {
+            cluster.examine().await?;
+            match &release {
+                Some(release) => upgrade(&mut cluster, release).await,
+                None if self.finish => finish(&cluster).await,
+                None => roll_back(&mut cluster).await,
+            }
+        };
+        locks.keep_during(work).await
+    }
+}
+
+async fn upgrade(cluster: &mut Cluster<'_>, release: &Release) -> anyhow::Result<()> {
+    cluster.require_managers()?;
+    let observed = cluster.observed(Some(release))?;
+    let mut machines = cluster.machines.iter().zip(&observed);
+    if let Some((machine, _)) = machines.find(|(_, one)| one.has_other_release()) {
+        bail!(
+            "{} has the release of an unfinished upgrade: run 'shoal swarm upgrade' with --finish or --rollback first",
+            machine.name()
+        );
+    }
+
+    let pending = cluster
+        .machines
+        .iter()
+        .zip(&observed)
+        .filter(|(_, one)| !one.is_done());
+    let staged = side_by_side(pending.map(|(machine, _)| machine.stage(release))).await;
+    if !all_of(staged).context("no node was changed")?.is_empty() {
+        cluster.store_logins().await?;
+        if !cluster.is_under_way() {
+            cluster.back_up().await?;
+        }
+        cluster.hold_level(true).await?;
+    }
+
+    while let group = upgrade::next(&cluster.observed(Some(release))?)
+        && !group.is_empty()
+    {
+        cluster.await_managers(&group).await?;
+        let trials = group
+            .iter()
+            .map(|index| trial::run(cluster, &cluster.machines[*index]));
+        if let Err(failure) = all_of(side_by_side(trials).await) {
+            let outcome = match return_all(cluster).await {
+                Ok(()) => "The upgrade has failed, and all nodes have their former release again."
+                    .to_owned(),
+                Err(error) => format!(
+                    "{error:#}\nThe way back has failed, too: run 'shoal swarm upgrade --rollback'."
+                ),
+            };
+            bail!("{failure:#}\n{outcome}");
+        }
+        cluster.examine_some(&group).await?;
+    }
+
+    cluster.name_absent("Repeat the command when they are back.");
+    if !cluster.is_under_way() {
+        return output::line("The nodes have this release already.");
+    }
+    output::line(format!(
+        "The nodes run the new release. The state from before is in {BACKUP} on each manager.\n\
+         Once you trust it, run 'shoal swarm upgrade --finish'. Until then, --rollback returns to the former one."
+    ))
+}
+
+async fn roll_back(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
+    ensure!(
+        cluster.is_under_way(),
+        "there is no unfinished upgrade to take back"
+    );
+    ensure!(
+        cluster.holds_level().await?,
+        "the hold on the cluster's level has been lifted, so the former release may not open the data. If \
+         'shoal info' still shows the former level, run 'shoal swarm update --hold-level' and repeat the command"
+    );
+    return_all(cluster).await?;
+    cluster.name_absent("Repeat the command when they are back.");
+    output::line("The nodes run their former release again. The level of the cluster stays held.")
+}
+
+async fn return_all(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
+    // A machine that is gone must not keep the others on a bad release.
+    let mut results = vec![cluster.examine().await];
+    for group in upgrade::way_back(&cluster.observed(None)?) {
+        if let Err(error) = cluster.await_managers(&group).await {
+            results.push(Err(error));
+            continue;
+        }
+        let returns = group
+            .iter()
+            .map(|index| trial::take_back(cluster, &cluster.machines[*index]));
+        results.extend(side_by_side(returns).await);
+    }
+    all_of(results).map(drop)
+}
+
+async fn finish(cluster: &Cluster<'_>) -> anyhow::Result<()> {
+    cluster.require_managers()?;
+    let versions =
+        all_of(side_by_side(cluster.machines.iter().map(|machine| machine.version())).await)?;
+    let has_trial = cluster
+        .machines
+        .iter()
+        .any(|machine| machine.facts.marker.is_some_and(Marker::is_on_trial));
+    if has_trial
+        || (cluster.is_under_way() && versions.iter().any(|version| *version != versions[0]))
+    {
+        let nodes = cluster.machines.iter().zip(&versions);
+        let lines = Vec::from_iter(
+            nodes.map(|(machine, version)| format!("  {}: {version}", machine.name())),
+        );
+        bail!(
+            "the upgrade is not complete: repeat it, or take it back with --rollback\n{}",
+            lines.join("\n")
+        );
+    }
+
+    // No guard may be left when the level rises.
+    all_of(side_by_side(cluster.machines.iter().map(|machine| machine.forget())).await)?;
+    cluster.hold_level(false).await?;
+    cluster.name_absent("Upgrade them when they are back.");
+    output::line("The upgrade is finished.")
+}
