@@ -8,6 +8,7 @@ use shoal_lab::LabArgs;
 use tokio::runtime::Builder;
 
 use crate::daemon::{self, DaemonOptions};
+use crate::import_step::ImportStepArgs;
 use crate::machine_step::StepArgs;
 use crate::registry::RegistryArgs;
 
@@ -21,6 +22,8 @@ Example:
   shoal daemon
   shoal daemon --data-root /srv/shoal -H unix:///run/shoal/shoal.sock -H tcp://127.0.0.1:2375")]
     Daemon(Box<DaemonOptions>),
+    #[command(hide = true)]
+    ImportStep(ImportStepArgs),
     Lab(LabArgs),
     #[command(hide = true)]
     MachineStep(StepArgs),
@@ -72,6 +75,7 @@ async fn run(grammar: Grammar, matches: &ArgMatches) -> i32 {
         Ok(Local::Daemon(options)) => shoal_cli::exit_code(daemon::run(*options).await),
         Ok(Local::Registry(args)) => shoal_cli::exit_code(args.run().await),
         Ok(Local::MachineStep(args)) => shoal_cli::exit_code(args.run().await),
+        Ok(Local::ImportStep(args)) => shoal_cli::exit_code(args.run().await),
         Ok(Local::Lab(args)) => shoal_cli::exit_code(args.run().await),
         Err(error) => shoal_cli::print(&error),
     }

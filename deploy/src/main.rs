@@ -3,6 +3,7 @@
 
 mod command;
 mod daemon;
+mod import_step;
 mod machine_step;
 mod registry;
 

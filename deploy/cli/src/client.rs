@@ -47,7 +47,7 @@ pub(crate) fn status_of(error: &anyhow::Error) -> Option<u16> {
 }
 
 /// Returns whether the API answered that the object does not exist.
-pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
+pub fn is_not_found(error: &anyhow::Error) -> bool {
     status_of(error) == Some(404)
 }
 
@@ -145,7 +145,7 @@ impl Client {
         Request::new(self, http::Method::HEAD, path.into())
     }
 
-    pub(crate) fn delete(&self, path: impl Into<String>) -> Request<'_> {
+    pub fn delete(&self, path: impl Into<String>) -> Request<'_> {
         Request::new(self, http::Method::DELETE, path.into())
     }
 

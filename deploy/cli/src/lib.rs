@@ -83,6 +83,7 @@ use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 pub use doctor::ExamineMachine;
 use exit::Exit;
 use grammar::Cli;
+pub use swarm::import::images::{copy_image, create_image};
 
 /// Exit code of a usage error. Docker uses the same code.
 const USAGE: i32 = 125;

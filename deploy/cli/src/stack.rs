@@ -5,7 +5,7 @@ mod deploy;
 mod files;
 mod history;
 mod plan;
-mod progress;
+pub(crate) mod progress;
 mod remove;
 mod view;
 mod volumes;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+pub(crate) mod import;
 mod settings;
 mod token;
 mod upgrade;
@@ -39,6 +40,7 @@ pub(crate) struct SwarmArgs {
 enum SwarmCommand {
     Backup(backup::BackupArgs),
     Ca(ca::CaArgs),
+    Import(import::ImportArgs),
     Init(Box<InitArgs>),
     Join(JoinArgs),
     JoinToken(token::JoinTokenArgs),
@@ -424,6 +426,7 @@ impl SwarmArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
             SwarmCommand::Ca(args) => args.run(context).await,
+            SwarmCommand::Import(args) => args.run(context).await,
             SwarmCommand::Init(args) => args.run(context).await,
             SwarmCommand::Join(args) => args.run(context).await,
             SwarmCommand::JoinToken(args) => args.run(context).await,

@@ -1,4 +1,4 @@
-//! The plans of the commands that set up, upgrade and remove machines. This crate does no I/O.
+//! The plans of the commands that set up, upgrade and remove machines, and import a swarm. This crate does no I/O.
 //!
 //! ## Design notes
 //! - The client drives everything through the system's `ssh`. That still works when a daemon does not start, and the
@@ -7,6 +7,7 @@
 //!   client, completes an interrupted one.
 
 pub mod add;
+pub mod import;
 pub mod layout;
 pub mod probe;
 pub mod release;

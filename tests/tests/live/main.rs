@@ -43,6 +43,7 @@ mod grpc;
 mod heartbeats;
 mod host_networks;
 mod hostile;
+mod import;
 mod inspect;
 mod jobs;
 mod killed;

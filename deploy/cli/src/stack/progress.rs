@@ -30,7 +30,7 @@ pub(super) struct WaitFlags {
     timeout: Option<Duration>,
 }
 
-fn positive_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn positive_duration(text: &str) -> Result<Duration, String> {
     match u64::try_from(shoal_proto::duration::nanoseconds(text)?) {
         Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
         _ => Err("the duration must be positive".to_owned()),

@@ -1,0 +1,255 @@
+//! The `swarm import` command: takes over the stacks of a Docker swarm on the same machines.
+//!
+//! ## Design notes
+//! - `shoal_provision::import` decides. These modules observe, and carry the plan out.
+//! - `prepare.rs` leaves Docker's services running, and needs no record. `cutover.rs` stores each
+//!   phase in the journal before it acts.
+//! - Volumes and images stay on their machine, where `shoal import-step` copies them.
+
+mod cutover;
+pub(crate) mod images;
+mod prepare;
+mod secrets;
+mod start;
+mod swarms;
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Args;
+use shoal_provision::import::{Error, Group, Options, Phase, Plan, Record, Survey, plan};
+
+use self::swarms::Swarms;
+use crate::context::Context;
+use crate::exit::fail;
+use crate::machine::fleet::LoginFlags;
+use crate::output;
+use crate::stack::progress::positive_duration;
+
+/// Number of times that a group is prepared while Docker keeps changing it.
+const PREPARATIONS: usize = 3;
+
+/// Take over the stacks of a Docker swarm on the same machines
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Prints a plan, and asks before it changes anything. A second run completes an interrupted one.
+
+Example:
+  shoal swarm import --secrets --dry-run
+  shoal swarm import --secrets shop
+  shoal swarm import --undo shop"
+)]
+pub(crate) struct ImportArgs {
+    /// Let Docker delete the anonymous volumes of the imported services
+    #[arg(long, conflicts_with = "undo")]
+    discard_anonymous_volumes: bool,
+    /// Socket of dockerd on the machines
+    #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
+    docker_socket: String,
+    /// Only print the plan
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    logins: LoginFlags,
+    /// Read the secrets from Docker, through a temporary service
+    #[arg(long, conflicts_with = "undo")]
+    secrets: bool,
+    /// Time for which tasks may stop or start
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = positive_duration)]
+    timeout: Duration,
+    /// Run imported stacks in Docker again, with the data that they had before the import
+    #[arg(long)]
+    undo: bool,
+    /// Send registry authentication details to the nodes
+    #[arg(long)]
+    with_registry_auth: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Stacks, or services outside stacks (default all)
+    #[arg(value_name = "STACK")]
+    stacks: Vec<String>,
+}
+
+impl ImportArgs {
+    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let mut swarms = Swarms::open(context, &self).await?;
+        let survey = swarms.survey().await?;
+        if self.undo {
+            Box::pin(self.undo(&mut swarms, &survey)).await
+        } else {
+            swarms.journal.drop_unbegun(&survey.docker);
+            Box::pin(self.import(&mut swarms, &survey)).await
+        }
+    }
+
+    fn options(&self, stacks: &[String]) -> Options {
+        Options {
+            stacks: stacks.to_vec(),
+            reads_secrets: self.secrets,
+            discards_anonymous_volumes: self.discard_anonymous_volumes,
+        }
+    }
+
+    fn selected_records(&self, swarms: &Swarms<'_>) -> Vec<Record> {
+        let is_selected = |record: &&Record| {
+            self.stacks.is_empty() || self.stacks.iter().any(|one| record.cutover.has_stack(one))
+        };
+        let records = swarms.journal.records.iter();
+        records.filter(is_selected).cloned().collect()
+    }
+
+    fn confirm(&self, warning: &str) -> anyhow::Result<()> {
+        if self.yes {
+            output::note(format!("WARNING: {warning}"));
+        } else if !crate::confirm(warning)? {
+            return Err(fail(1, "Nothing was changed."));
+        }
+        Ok(())
+    }
+
+    async fn import(&self, swarms: &mut Swarms<'_>, survey: &Survey) -> anyhow::Result<()> {
+        let mut plan = plan(survey, &swarms.journal, &self.options(&self.stacks))?;
+        for group in &mut plan.groups {
+            prepare::rehearse(&swarms.context.client, group).await?;
+        }
+        let mut records = self.selected_records(swarms);
+        print_plan(&plan, &records)?;
+
+        records.retain(|record| matches!(record.phase, Phase::Stopping | Phase::Starting));
+        let groups = plan.groups.into_iter();
+        let (ready, blocked): (Vec<_>, Vec<_>) = groups.partition(|one| one.obstacles.is_empty());
+        if !self.dry_run && ready.len() + records.len() > 0 {
+            self.confirm(
+                "Each stack that is not blocked stops in Docker, and then starts in Shoal.",
+            )?;
+            for record in records {
+                cutover::finish(swarms, record).await?;
+            }
+            prepare::label_nodes(swarms.context, &plan.labels).await?;
+            for group in ready {
+                self.import_group(swarms, group).await?;
+            }
+        }
+
+        let titles = Vec::from_iter(blocked.iter().map(|group| group.cutover.title()));
+        if !titles.is_empty() {
+            bail!("cannot import {}: see BLOCKED above", titles.join(", "));
+        }
+        Ok(())
+    }
+
+    async fn import_group(&self, swarms: &mut Swarms<'_>, mut group: Group) -> anyhow::Result<()> {
+        let title = group.cutover.title();
+        for _ in 0..PREPARATIONS {
+            let copied_images = prepare::run(swarms, &group).await?;
+
+            // The first copy of a volume can take hours, in which tasks may move.
+            let mut fresh = self.plan_again(swarms, &group).await?;
+            if fresh.is_prepared_by(&group) {
+                images::rename(&mut fresh.cutover, &copied_images)?;
+                let record = Record {
+                    id: swarms.context.now().to_string(),
+                    phase: Phase::Stopping,
+                    cutover: fresh.cutover,
+                };
+                swarms.store(&record).await?;
+                return cutover::finish(swarms, record).await;
+            }
+            group = fresh;
+        }
+        bail!("{title} keeps changing in Docker, where it still runs: try again later")
+    }
+
+    async fn plan_again(&self, swarms: &Swarms<'_>, group: &Group) -> anyhow::Result<Group> {
+        let stacks = &group.cutover.stacks;
+        let survey = swarms.survey().await?;
+        let mut groups = match plan(&survey, &swarms.journal, &self.options(stacks)) {
+            Err(Error::UnknownStack(_)) => Vec::new(),
+            other => other?.groups,
+        };
+        let title = group.cutover.title();
+        let Some(mut fresh) = groups.pop().filter(|one| one.cutover.stacks == *stacks) else {
+            bail!("{title} has changed in Docker: run the command again for a new plan");
+        };
+
+        prepare::rehearse(&swarms.context.client, &mut fresh).await?;
+        if !fresh.obstacles.is_empty() {
+            output::line(fresh.to_string())?;
+            bail!("cannot import {title}, which still runs in Docker: see BLOCKED above");
+        }
+        Ok(fresh)
+    }
+
+    async fn undo(&self, swarms: &mut Swarms<'_>, survey: &Survey) -> anyhow::Result<()> {
+        if let Some(name) = self
+            .stacks
+            .iter()
+            .find(|one| !swarms.journal.has_stack(one))
+        {
+            bail!("cannot undo the import of {name}: no such stack was imported");
+        }
+        let records = self.selected_records(swarms);
+        if records.is_empty() {
+            return output::line("There is no import to undo.");
+        }
+
+        for Record { cutover, .. } in &records {
+            let missing = cutover.missing_in_docker(survey)?;
+            if !missing.is_empty() {
+                let title = cutover.title();
+                let missing = missing.join(", ");
+                bail!("cannot undo the import of {title}: Docker no longer has {missing}");
+            }
+            output::line(format!("{}:", cutover.title()))?;
+            for service in cutover.services_in(&survey.shoal) {
+                output::line(format!("  remove from Shoal  {}", service.spec.name))?;
+            }
+            for service in cutover.services.iter().filter(|one| !one.is_job) {
+                output::line(format!("  start in Docker    {}", service.name))?;
+            }
+        }
+        if self.dry_run {
+            return Ok(());
+        }
+
+        self.confirm(
+            "Docker's volumes lack all that was written since the import. Shoal keeps its volumes.",
+        )?;
+        for record in records {
+            cutover::undo(swarms, record).await?;
+        }
+        Ok(())
+    }
+}
+
+fn print_plan(plan: &Plan, records: &[Record]) -> anyhow::Result<()> {
+    for record in records {
+        let state = match record.phase {
+            Phase::Done => "imported",
+            Phase::Stopping | Phase::Starting => "the interrupted import will be completed",
+            Phase::Undoing => "the undo was interrupted: complete it with --undo",
+        };
+        output::line(format!("{}: {state}", record.cutover.title()))?;
+    }
+    if plan.groups.is_empty() && records.is_empty() {
+        output::line("Docker's swarm has no services.")?;
+    }
+    if plan.groups.is_empty() {
+        return Ok(());
+    }
+
+    if !plan.labels.is_empty() || !plan.notes.is_empty() {
+        output::line("Nodes:")?;
+    }
+    for (node, labels) in &plan.labels {
+        for (key, value) in labels {
+            output::line(format!("  label    {key}={value} on {}", node.hostname))?;
+        }
+    }
+    for note in &plan.notes {
+        output::line(format!("  note     {note}"))?;
+    }
+    let mut groups = plan.groups.iter();
+    groups.try_for_each(|group| output::line(group.to_string()))
+}

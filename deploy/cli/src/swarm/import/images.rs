@@ -1,0 +1,163 @@
+//! Gives each machine the images that its dockerd has for the services.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use futures::TryStreamExt as _;
+use futures::future::try_join_all;
+use http_body_util::BodyExt as _;
+use serde::Deserialize;
+use shoal_api_types::{Document, ServiceSpec};
+use shoal_provision::import::{Cutover, imported_tag};
+
+use super::swarms::{Host, Swarms};
+use crate::client::{Client, is_not_found};
+use crate::container::copy::pack::pack_contents;
+use crate::credentials::AUTH_HEADER;
+use crate::image::name::Name;
+use crate::image::progress::{self, To};
+use crate::output;
+
+#[derive(Deserialize)]
+struct Image {
+    #[serde(rename = "Id")]
+    id: String,
+}
+
+async fn id_of(daemon: &Client, image: &str) -> anyhow::Result<Option<String>> {
+    match daemon.get(format!("/images/{image}/json")).decode().await {
+        Ok(Image { id }) => Ok(Some(id)),
+        Err(error) if is_not_found(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the images with a digest that no registry has supplied, and that were copied instead.
+pub(super) async fn provide(
+    swarms: &Swarms<'_>,
+    images: &BTreeSet<String>,
+) -> anyhow::Result<BTreeSet<String>> {
+    let mut renamed = BTreeSet::new();
+    for image in images {
+        let mut holders = Vec::new();
+        for host in &swarms.hosts {
+            holders.extend(id_of(&host.docker, image).await?.map(|id| (host, id)));
+        }
+
+        if image.contains('@') {
+            let login = swarms.context.logins.for_image(image).await.header();
+            let pulls = holders.iter().map(|(host, _)| pull(host, image, &login));
+            let Err(error) = try_join_all(pulls).await else {
+                continue;
+            };
+            output::note(format!(
+                "WARNING: cannot pull {image}, so it is copied from Docker under a new tag: \
+                 {error:#}"
+            ));
+            renamed.insert(image.clone());
+        }
+        try_join_all(holders.iter().map(|(host, id)| copy(host, image, id))).await?;
+    }
+    Ok(renamed)
+}
+
+async fn pull(host: &Host, image: &str, login: &str) -> anyhow::Result<()> {
+    if id_of(&host.shoal, image).await?.is_some() {
+        return Ok(());
+    }
+
+    output::line(format!("  pulling {image} on {}", host.node.hostname))?;
+    let name = Name::parse(image);
+    let request = host
+        .shoal
+        .post("/images/create")
+        .query("fromImage", name.repository)
+        .query("tag", name.version())
+        .header(AUTH_HEADER, login.to_owned());
+    progress::follow(request.send().await?, To::Nowhere).await
+}
+
+async fn copy(host: &Host, image: &str, id: &str) -> anyhow::Result<()> {
+    let new_name = imported_tag(image).map(|(repository, tag)| format!("{repository}:{tag}"));
+    let present = id_of(&host.shoal, new_name.as_deref().unwrap_or(image)).await?;
+    if present.as_deref() == Some(id) {
+        return Ok(());
+    }
+
+    let hostname = &host.node.hostname;
+    output::line(format!("  copying the image {image} on {hostname}"))?;
+    let copied = host.step(&["copy-image", image], &[]).await.map(drop);
+    copied.with_context(|| format!("cannot copy the image {image} on {hostname}"))
+}
+
+/// Makes the services use the new tags of these images.
+pub(super) fn rename(cutover: &mut Cutover, images: &BTreeSet<String>) -> anyhow::Result<()> {
+    for service in &mut cutover.services {
+        let document = Document::<ServiceSpec>::new(service.shoal_spec.clone())?;
+        let image = document.task_template.image();
+        if let Some((repository, tag)) = imported_tag(image).filter(|_| images.contains(image)) {
+            let mut spec = ServiceSpec::clone(&document);
+            spec.container_mut().image = format!("{repository}:{tag}");
+            service.shoal_spec = document.json_of(&spec)?;
+        }
+    }
+    Ok(())
+}
+
+/// Streams an image from dockerd to Shoal's daemon. An image with a digest gets a new tag.
+pub async fn copy_image(docker: &Client, shoal: &Client, image: &str) -> anyhow::Result<()> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Message {
+        stream: String,
+        error: String,
+    }
+
+    let new_tag = imported_tag(image);
+    let source = match new_tag {
+        Some(_) => id_of(docker, image).await?.context("Docker lacks it")?,
+        // Without a tag, dockerd saves all images of the repository.
+        None if Name::parse(image).is_name_only() => format!("{image}:latest"),
+        None => image.to_owned(),
+    };
+    let saved = docker.get("/images/get").query("names", source);
+    let archive = saved.send().await?.into_body().into_data_stream();
+    let load = shoal.post("/images/load").query("quiet", 1);
+    let answer = load.tar(archive.map_err(std::io::Error::other));
+
+    // The daemons may compute different ids, so only Shoal's answer names the image.
+    let mut loaded = None;
+    for message in serde_json::Deserializer::from_slice(&answer.bytes().await?).into_iter() {
+        let Message { stream, error } = message?;
+        anyhow::ensure!(error.is_empty(), "{error}");
+        if let Some((_, name)) = stream.trim().split_once(": ") {
+            loaded = Some(name.to_owned());
+        }
+    }
+    let loaded = loaded.context("Shoal has loaded no image")?;
+
+    let Some((repository, tag)) = new_tag else {
+        return Ok(());
+    };
+    let request = shoal.post(format!("/images/{loaded}/tag"));
+    let request = request.query("repo", repository).query("tag", tag);
+    request.done().await
+}
+
+/// Creates an image from local files, each under the name beside it.
+pub async fn create_image(
+    daemon: &Client,
+    name: &str,
+    files: Vec<(PathBuf, PathBuf)>,
+    entrypoint: &[String],
+) -> anyhow::Result<()> {
+    let entrypoint = serde_json::to_string(entrypoint)?;
+    let request = daemon
+        .post("/images/create")
+        .query("fromSrc", "-")
+        .query("repo", name)
+        .query("changes", format!("ENTRYPOINT {entrypoint}"))
+        .tar(pack_contents(files));
+    progress::follow(request.send().await?, To::Nowhere).await
+}
