@@ -183,7 +183,15 @@ async fn copy_volume(
     let label = (STAGING_LABEL, name);
     let staging = own_volume(shoal, &staging_name, Labels::new(), label).await?;
     let Some(cutover) = cutover else {
-        return copy_files(&source, &staging, Pass::Early).await;
+        let copied = copy_files(&source, &staging, Pass::Early).await;
+        if copied.is_err() {
+            // The copy may have filled the disk of a service that still runs. Its own error says more.
+            let _ = shoal
+                .delete(format!("/volumes/{staging_name}"))
+                .done()
+                .await;
+        }
+        return copied;
     };
 
     let present = find_volume(shoal, name).await?;

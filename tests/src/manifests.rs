@@ -237,6 +237,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-cli",
             "shoal-lab",
             "shoal-provision",
+            "shoal-api-types",
+            "shoal-copier",
             "shoal-doctor",
         ],
     ),

@@ -25,7 +25,7 @@ mod distribution;
 pub(crate) mod exec;
 pub(crate) mod exposure;
 pub(crate) mod files;
-mod images;
+pub(crate) mod images;
 mod networks;
 mod refused;
 pub(crate) mod signatures;
@@ -67,6 +67,8 @@ fn stack_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/stacks/{id}/deploy", ChangeStack => stacks::deploy),
         route!(POST "/shoal/v1/stacks/{id}/rollback", ChangeStack => stacks::roll_back),
         route!(GET "/shoal/v1/stacks/{id}/history", Read => stacks::history),
+        route!(GET "/shoal/v1/stacks/{id}/images", PlanStack => stacks::images::show),
+        route!(POST "/shoal/v1/stacks/{id}/images", ChangeStack => stacks::images::receive),
     ]
 }
 

@@ -76,6 +76,16 @@ pub(crate) fn config_folder(flag: Option<PathBuf>) -> PathBuf {
 }
 
 impl HostFlags {
+    /// Returns the flags for an address, or for the name of a context.
+    pub(crate) fn naming(daemon: &str) -> Self {
+        let is_address = daemon.contains([':', '/']);
+        Self {
+            host: is_address.then(|| daemon.to_owned()),
+            context: (!is_address).then(|| daemon.to_owned()),
+            ..Self::default()
+        }
+    }
+
     /// Returns a client of the selected daemon. `folder` is the folder with the client's
     /// configuration.
     pub(crate) fn client(&self, folder: &Path, scope: Scope) -> anyhow::Result<Client> {

@@ -7,6 +7,7 @@ mod history;
 mod plan;
 pub(crate) mod progress;
 mod remove;
+mod send;
 mod view;
 mod volumes;
 

@@ -141,9 +141,19 @@ impl TaskController {
         let mut request = create_request(&self.task, &self.dependencies, &networks, &values)?;
         let host = self.shared.engine.networks();
         host_ports::publish_scoped(&mut request, &self.task, host.controller()).await?;
-        let containers = self.shared.engine.containers();
+        let engine = self.shared.engine.clone();
         let name = Some(self.task.name());
-        let created = to_the_end(async move { containers.create(name, request).await });
+        let created = to_the_end(async move {
+            // Managers see only the name, and an ID or an index could lead to the image of another stack.
+            let containers = engine.containers();
+            let mut checked = Vec::new();
+            for (called, id) in containers.images_for(&request)? {
+                let image = engine.images().resolve(&id.to_string())?;
+                image.check_service_name(&called)?;
+                checked.push(id);
+            }
+            containers.create_from(name, request, &checked).await
+        });
         Ok(created.await?.id)
     }
 

@@ -14,8 +14,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use shoal_api_types::ImageSignatures;
 use shoal_engine::Engine;
-use shoal_engine::image::Digest;
 use shoal_engine::image::reference::Reference;
+use shoal_engine::image::{Digest, sent};
 use shoal_engine::registry::Credentials;
 use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
@@ -125,7 +125,7 @@ fn other_nodes<'a>(
 
 /// Returns whether a registry may hold signatures for a name. Nobody can push to one without a registry and an owner.
 fn has_registry(name: &Reference) -> bool {
-    !tag_name(name).is_plain()
+    !tag_name(name).is_plain() && !sent::is_sent(name)
 }
 
 fn parse(image: &str) -> Result<Reference, Failure> {

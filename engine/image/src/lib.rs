@@ -6,6 +6,7 @@
 //! a container into an image, `remove.rs` and `prune.rs` delete images, `verify.rs` repairs them, and
 //! `scrub.rs` looks for damage in the background. `show.rs` and `describe.rs` answer questions about
 //! images, and `variant.rs` selects an image by its platform. Builds change files in a [`Workspace`].
+//! [`sent`] takes the images that deployers send for their stacks.
 //! Below the store are four parts:
 //!
 //! - `catalog.rs` lists the images and their names.
@@ -60,6 +61,7 @@ mod remove;
 mod reserve;
 mod save;
 mod scrub;
+pub mod sent;
 mod show;
 mod signatures;
 pub mod snapshot;

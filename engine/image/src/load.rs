@@ -367,8 +367,8 @@ fn layer(
 }
 
 /// Reader of the current entry's content.
-struct Content<'a, R> {
-    reader: &'a mut TarReader<R, NoTap>,
+pub(super) struct Content<'a, R> {
+    pub(super) reader: &'a mut TarReader<R, NoTap>,
 }
 
 impl<R: BufRead> BufRead for Content<'_, R> {

@@ -15,6 +15,7 @@ mod images {
     mod hostile;
     mod layers;
     mod platforms;
+    mod sent;
     mod snapshots;
     mod store;
     mod support;

@@ -48,6 +48,7 @@ mod own;
 pub mod peers;
 pub mod platform_list;
 mod progress;
+mod proof;
 mod proxy;
 mod pull;
 mod push;

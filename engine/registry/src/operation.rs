@@ -86,6 +86,12 @@ impl Operation {
         credentials: Credentials,
         with_mirrors: bool,
     ) -> Result<Self, Failure> {
+        if domain == shoal_image::sent::DOMAIN {
+            return Err(Failure::not_found(format!(
+                "{domain}/{path} is in no registry: 'shoal stack deploy' sends such images to a manager"
+            )));
+        }
+
         let settings = shared.settings.load_full();
         let mut account = credentials.account_for(domain);
         let owner = credentials.other_owner(domain);

@@ -281,6 +281,12 @@ async fn download(
         content.extend(packed);
     }
 
+    // An earlier check would miss a sent image that arrives during this pull.
+    if let Some(server) = new.sources.first() {
+        let proof = crate::proof::demand(&shared.images, server, reference, &new.layers);
+        proof.await.map_err(|error| error.into_failure())?;
+    }
+
     let mut names = vec![reference.clone().with_digest(new.target.digest)];
     // A tag with a digest may mean another image by now, so the image gets both together.
     if reference.tag().is_some() {

@@ -15,6 +15,7 @@ mod registry {
     mod pulls;
     mod pushes;
     mod searches;
+    mod sent;
     mod server;
     mod signatures;
     mod task_images;

@@ -228,10 +228,13 @@ fn a_wrong_password_a_full_target_and_a_killed_run_leave_the_backups_whole() -> 
         })?;
 
         until_said(&lab, "node ls -f name=w1 --format {{.Status}}", "Ready")?;
-        contains(
-            &refused(&lab, "backup run shop_db")?,
-            &["no space left on device"],
-        )?;
+        // After a quick restart, the node is `Ready` before it has connected again.
+        until(60, "the target is full", || {
+            contains(
+                &refused(&lab, "backup run shop_db")?,
+                &["no space left on device"],
+            )
+        })?;
         contains(
             &shoal(&lab, "backup check --read-data")?,
             &["all backups are whole"],

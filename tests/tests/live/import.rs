@@ -1,5 +1,6 @@
 //! Imports stacks from the dockerd on the `PATH`. Its services use `dnsrr` and host ports, because
-//! dockerd's virtual addresses need IPVS, which a kernel may lack.
+//! dockerd's virtual addresses need IPVS, which a kernel may lack. Its images name a closed
+//! local port, because dockerd asks the registry before each task.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -19,7 +20,7 @@ const SHOP: &str = r#"
 version: "3.8"
 services:
   db:
-    image: postgres:test
+    image: 127.0.0.1:9/postgres
     user: web
     stop_signal: SIGINT
     environment: {PGDATA: /data/postgres}
@@ -39,7 +40,7 @@ services:
       endpoint_mode: dnsrr
       placement: {constraints: [node.labels.disk == ssd]}
   app:
-    image: postgres:test
+    image: 127.0.0.1:9/postgres
     command: [sleep, "100000"]
     stop_signal: SIGKILL
     secrets: [password, key]
@@ -184,7 +185,7 @@ impl Site {
 }
 
 fn deploy_shop(site: &Site) -> anyhow::Result<()> {
-    site.add_image("postgres:test", &servers::postgres()?)?;
+    site.add_image("127.0.0.1:9/postgres", &servers::postgres()?)?;
     site.write("m1", "shop.yaml", SHOP.as_bytes())?;
     site.on(
         "m1",
@@ -301,7 +302,7 @@ fn steps_refuse_by_themselves(site: &Site) -> anyhow::Result<()> {
 /// would replace the tasks if they had another order.
 const PARTS: &str = "docker service create -d --name parts --stop-signal SIGKILL \
     --constraint node.hostname==m2 --mount src=common,dst=/node \
-    --mount 'src=part-{{.Task.Slot}},dst=/slot' -e 'SLOT={{.Task.Slot}}' page:1 \
+    --mount 'src=part-{{.Task.Slot}},dst=/slot' -e 'SLOT={{.Task.Slot}}' 127.0.0.1:9/page \
     sh -c 'echo $SLOT >>/slot/starts; touch /node/$SLOT; exec sleep 100000'";
 
 fn await_tasks(site: &Site, program: &str, service: &str, expected: &str) -> anyhow::Result<()> {
@@ -317,7 +318,7 @@ fn await_tasks(site: &Site, program: &str, service: &str, expected: &str) -> any
 fn each_slot_starts_with_its_data_in_both_directions() -> anyhow::Result<()> {
     let site = Site::up("import-slots")?;
     let machines = &site.machines;
-    site.add_image(image::NAME, &image::busybox()?)?;
+    site.add_image("127.0.0.1:9/page", &image::busybox()?)?;
 
     // No scheduler would choose this layout by itself.
     let layout = "parts.1 m2\nparts.2 m1\nparts.3 m2\nparts.4 m2";
@@ -371,12 +372,12 @@ fn each_slot_starts_with_its_data_in_both_directions() -> anyhow::Result<()> {
 }
 
 fn create_other_services(site: &Site) -> anyhow::Result<()> {
-    site.add_image(image::NAME, &image::busybox()?)?;
+    site.add_image("127.0.0.1:9/page", &image::busybox()?)?;
     site.on(
         "m1",
         "for port in 5000 5001; do
            setsid shoal registry --listen 127.0.0.1:$port --data-root /var/lib/$port >$port.log 2>&1 &
-           docker tag page:1 127.0.0.1:$port/page:1
+           docker tag 127.0.0.1:9/page 127.0.0.1:$port/page:1
            timeout 60 sh -c \"until docker push 127.0.0.1:$port/page:1; do sleep 0.1; done\"
          done
          create='docker service create -d --stop-signal SIGKILL'
@@ -385,11 +386,11 @@ fn create_other_services(site: &Site) -> anyhow::Result<()> {
          kill $!
          mkdir runs share
          docker volume create -o type=none -o o=bind -o device=/var/tmp/share share
-         $create --name agent --mode global --network host --mount src=share,dst=/share page:1 sleep 100000
+         $create --name agent --mode global --network host --mount src=share,dst=/share 127.0.0.1:9/page sleep 100000
          $create --name migrate --mode replicated-job --constraint node.role==manager \
-           --mount type=bind,src=/var/tmp/runs,dst=/runs page:1 sh -c 'echo run >>/runs/log'
-         $create --name cache --mount dst=/cache page:1 sleep 100000
-         $create --name labelled --credential-spec file://spec.json --replicas 0 page:1",
+           --mount type=bind,src=/var/tmp/runs,dst=/runs 127.0.0.1:9/page sh -c 'echo run >>/runs/log'
+         $create --name cache --mount dst=/cache 127.0.0.1:9/page sleep 100000
+         $create --name labelled --credential-spec file://spec.json --replicas 0 127.0.0.1:9/page",
     )?;
     until(120, "Docker runs the services", || {
         let replicas = site.on("m1", "docker service ls --format {{.Replicas}}")?;

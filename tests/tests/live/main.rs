@@ -71,6 +71,7 @@ mod rollouts;
 mod roots;
 mod route_views;
 mod routes;
+mod sent_images;
 mod service;
 mod shop;
 mod signatures;

@@ -9,6 +9,7 @@ mod shell;
 
 use anyhow::{Context, ensure};
 use shoal_tests::lab::Lab;
+use shoal_tests::users::LISTENER;
 
 use shell::Shell;
 
@@ -38,6 +39,24 @@ fn the_tutorials_work_as_written() -> anyhow::Result<()> {
         let path = format!("docs/learn/{name}.md");
         shell.follow(&path, &read(&path)?)?;
     }
+    lab.down()
+}
+
+#[test]
+fn the_pipeline_works_as_written() -> anyhow::Result<()> {
+    const PATH: &str = "docs/images/pipeline.md";
+
+    // The host `w1` stays outside the cluster, and runs the job.
+    let lab = Lab::up_with("pipeline", 1, 1, &["--no-cluster", LISTENER])?;
+    let init = format!("swarm init --advertise-addr {}", lab.address("m1")?);
+    lab.ok("m1", &init)?;
+    images::import(&lab, "w1")?;
+
+    let page = read(PATH)?;
+    let (steps, _) = page.split_once("## In a CI system").context(PATH)?;
+    let on_runner = "# on w1\nSHOAL_LOGIN=$(cat ../m1/ci.secret); ";
+    let steps = steps.replacen("# on ci\n", on_runner, 1);
+    Shell::new(&lab, &HOSTS[..2])?.follow(PATH, &steps.replace("# on ci", "# on w1"))?;
     lab.down()
 }
 

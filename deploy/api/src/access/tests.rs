@@ -36,6 +36,8 @@ const FOR_DEPLOYERS: &str = "
 const FOR_THE_OWN_DEPLOYER: &str = "
     DELETE /shoal/v1/stacks/{id} /services/{id} /networks/{id...} /secrets/{id} /configs/{id}
     POST /shoal/v1/stacks/{id}/plan /shoal/v1/stacks/{id}/deploy /shoal/v1/stacks/{id}/rollback
+    GET /shoal/v1/stacks/{id}/images
+    POST /shoal/v1/stacks/{id}/images
     POST /shoal/v1/tasks/{id}/exec /shoal/v1/tasks/{id}/connect
     POST /shoal/v1/tasks/{id}/exec/{exec}/start /shoal/v1/tasks/{id}/exec/{exec}/resize
     GET /shoal/v1/tasks/{id}/exec/{exec}/json /shoal/v1/tasks/{id}/archive /shoal/v1/tasks/{id}/top

@@ -332,7 +332,7 @@ async fn save(context: &Context, request: &Request, names: &[String]) -> Answer 
     Ok(response::stream("application/x-tar", archive))
 }
 
-pub(super) fn byte_stream(body: RequestBody) -> ByteStream {
+pub(crate) fn byte_stream(body: RequestBody) -> ByteStream {
     let pieces = BodyStream::new(body).filter_map(|frame| async move {
         match frame {
             Ok(frame) => frame.into_data().ok().map(Ok),

@@ -1,5 +1,6 @@
 //! Routes of stacks. Docker has none; `deploy/api/types/src/stack.rs` lists them.
 
+pub(crate) mod images;
 mod plan;
 mod request;
 mod status;

@@ -8,6 +8,8 @@
 //! | `POST /NAME/deploy` | a [`StackRequest`] as the body | [`StackAccepted`] |
 //! | `POST /NAME/rollback` | `to`: an optional revision | [`StackAccepted`] |
 //! | `GET /NAME/history` | | each kept [`StackRevision`], the oldest first |
+//! | `GET /NAME/images` | | [`StackImages`] |
+//! | `POST /NAME/images` | `name`; a tar archive as the body | [`StackImageSent`] |
 //! | `DELETE /NAME` | | [`StackAccepted`]; `GET /NAME` answers 404 once the tasks have stopped |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +79,26 @@ pub enum ResolveImage {
     Always,
     Changed,
     Never,
+}
+
+/// The facts that a client needs to send images for a stack to this manager.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackImages {
+    /// The start of the images' names in the cluster, such as `stack.invalid/shop/`.
+    pub prefix: String,
+    /// Digests of the uncompressed layers that an archive may omit.
+    pub layers: BTreeSet<String>,
+    /// The reason why the cluster takes no images yet; `None` if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackImageSent {
+    /// The name for services: the prefix, the given name and tag, `-`, and the start of the image's ID.
+    pub image: String,
 }
 
 /// The effects that a deployment would have.

@@ -11,7 +11,7 @@ use shoal_compose::{Project, stack};
 
 use super::files::FileFlags;
 use super::progress::WaitFlags;
-use crate::compose::build;
+use super::send::{self, BuilderFlag};
 use crate::context::Context;
 use crate::credentials::Registry;
 use crate::output;
@@ -29,16 +29,23 @@ pub(super) struct DeployArgs {
     #[arg(long)]
     no_build: bool,
     #[command(flatten)]
+    builder: BuilderFlag,
+    #[command(flatten)]
     wait: WaitFlags,
 }
 
 impl DeployArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let (project, mut request) = self.request.prepare(context).await?;
-        if self.no_build {
-            prefer_registries(&mut request);
+        let quiet = self.wait.quiet;
+        if !self.no_build {
+            let building = self.builder.build(context, &project, &mut request, quiet);
+            building.await?;
+        } else if let Some(builder) = self.builder.named(context)? {
+            send::send_all(&builder, context, &project.name, &mut request, quiet).await?;
         } else {
-            build_images(context, &project, self.wait.quiet).await?;
+            prefer_registries(&mut request);
+            send::keep_sent(context, &project.name, &mut request).await?;
         }
 
         let call = context.client.post(super::path(&project.name) + "/deploy");
@@ -158,22 +165,6 @@ pub(super) fn built_services(project: &Project) -> Vec<&str> {
         .iter()
         .filter(|(_, one)| one.build.is_some());
     built.map(|(key, _)| key.as_str()).collect()
-}
-
-pub(super) async fn build_images(
-    context: &Context,
-    project: &Project,
-    quiet: bool,
-) -> anyhow::Result<()> {
-    let services = built_services(project);
-    if services.is_empty() {
-        return Ok(());
-    }
-    let options = build::Options {
-        quiet,
-        ..build::Options::default()
-    };
-    Box::pin(build::build(context, project, &services, &options)).await
 }
 
 /// An image whose name has a registry or an owner may have been built and pushed elsewhere. An older

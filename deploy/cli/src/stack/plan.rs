@@ -4,7 +4,8 @@ use clap::Args;
 use serde_json::json;
 use shoal_api_types::{StackAction, StackChange, StackPlan};
 
-use super::deploy::{RequestFlags, build_images, built_services};
+use super::deploy::{RequestFlags, built_services};
+use super::send::{self, BuilderFlag};
 use crate::context::Context;
 use crate::listing::{Listing, Row, row};
 use crate::output;
@@ -30,6 +31,8 @@ pub(super) struct PlanArgs {
     /// Build the images first, so that the plan covers changes of their sources
     #[arg(long)]
     build: bool,
+    #[command(flatten)]
+    builder: BuilderFlag,
     /// Format output: table, json, or a Go template
     #[arg(long)]
     format: Option<String>,
@@ -37,14 +40,16 @@ pub(super) struct PlanArgs {
 
 impl PlanArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (project, request) = self.request.prepare(context).await?;
+        let (project, mut request) = self.request.prepare(context).await?;
         let built = built_services(&project).join(", ");
         if self.build {
-            build_images(context, &project, false).await?;
+            let building = self.builder.build(context, &project, &mut request, false);
+            building.await?;
         } else if !built.is_empty() {
             output::note(format!(
                 "Without --build, the plan omits changes in the sources of {built}."
             ));
+            send::keep_sent(context, &project.name, &mut request).await?;
         }
 
         let call = context.client.post(super::path(&project.name) + "/plan");

@@ -74,6 +74,7 @@ function subject({ Type, Action, Actor }) {
 /** @param {ClusterEvent} event */
 function tone({ Action, Actor }) {
   const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
-  if (["fail", "failed", "rejected", "down", "vulnerable", "move-fail"].includes(state)) return "bad";
+  if (["fail", "failed", "rejected", "down", "vulnerable", "move-fail"].includes(state))
+    return "bad";
   return state === "running" ? "good" : "idle";
 }

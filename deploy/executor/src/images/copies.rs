@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
+use shoal_engine::image::sent;
 use shoal_proto::id::NodeId;
 use shoal_proto::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
 use tokio::sync::{Notify, watch};
@@ -22,6 +23,11 @@ use super::pulls::Pulls;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Further pause if the managers did not take a report. They may be overloaded.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// Interval at which the node removes old images that were sent for stacks.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(600);
+/// An image must be unneeded at both ends of this time. The first assignments of a manager that has just started
+/// can be from before it has caught up.
+const SECOND_LOOK: Duration = Duration::from_secs(20);
 
 /// `None` until a manager has sent assignments.
 type Assignments = watch::Receiver<Option<ImageAssignments>>;
@@ -82,6 +88,7 @@ impl Copies {
             () = self.agent.watch_images(&latest) => {}
             () = self.follow(assignments.clone()) => {}
             () = self.report_own(assignments.clone()) => {}
+            () = self.expire_sent(assignments.clone()) => {}
             () = Keeper::new(&self).run(assignments) => {}
         }
     }
@@ -103,6 +110,32 @@ impl Copies {
             }
             checked = assigned.check;
         }
+    }
+
+    /// Removes the sent images that the cluster has not needed for long.
+    async fn expire_sent(&self, mut assignments: Assignments) {
+        // Only the managers know which images must stay.
+        while assignments.wait_for(Option::is_some).await.is_ok() {
+            let mut needed = self.needed_names(&assignments);
+            tokio::time::sleep(SECOND_LOOK).await;
+            needed.extend(self.needed_names(&assignments));
+
+            match self.engine.images().remove_expired(needed).await {
+                Ok(names) if names.is_empty() => {}
+                Ok(names) => tracing::info!(?names, "removed unused images of stacks"),
+                Err(failure) => tracing::warn!(%failure, "cannot remove unused images of stacks"),
+            }
+            tokio::time::sleep(EXPIRY_PERIOD).await;
+        }
+    }
+
+    fn needed_names(&self, assignments: &Assignments) -> Vec<String> {
+        let assigned = assignments.borrow().clone().unwrap_or_default();
+        let mut needed = self.pulls.claims.names();
+        needed.extend(assigned.keep.iter().map(|kept| kept.image.name.clone()));
+        needed.extend(assigned.keep.iter().filter_map(KeptImage::exact_name));
+        needed.extend(assigned.check);
+        needed
     }
 
     async fn report_own(&self, mut assignments: Assignments) {
@@ -142,7 +175,10 @@ impl Copies {
             && images
                 .id_of(&tag.to_string())
                 .is_ok_and(|id| id == found.id);
-        let is_own = has_own_tag || images.is_pinned(&Reference::parse(name).ok()?.for_lookup());
+        let exact = Reference::parse(name).ok()?.for_lookup();
+        // No registry has a sent image, so a copy counts, too: the node that received the image may be gone.
+        let is_sent = sent::is_sent(&exact) && exact.is_digest();
+        let is_own = has_own_tag || images.is_pinned(&exact) || is_sent;
         is_own.then(|| OwnImage {
             name: name.to_owned(),
             id: found.id.to_string(),

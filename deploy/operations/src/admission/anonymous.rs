@@ -66,7 +66,9 @@ pub(super) async fn warnings(
 
 /// Returns the paths of an image's `VOLUME` instructions; `None` if this node lacks the image.
 pub fn volumes_of_image(engine: &Engine, image: &str) -> Option<Vec<String>> {
-    Some(paths_in(&engine.images().resolve(image).ok()?.config))
+    let found = engine.images().resolve(image).ok()?;
+    found.check_service_name(image).ok()?;
+    Some(paths_in(&found.config))
 }
 
 fn paths_in(config: &ImageConfig) -> Vec<String> {

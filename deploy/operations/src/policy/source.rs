@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
+use shoal_engine::image::sent;
 use shoal_engine::registry::{Credentials, Distribution, FindRequest, Located};
 use shoal_engine::sbom::Software;
 use shoal_manager::ManagerHandle;
@@ -44,6 +45,7 @@ impl<'a> Source<'a> {
     ) -> Result<Self, Failure> {
         let reference = Reference::parse(image)
             .map_err(|error| Failure::invalid(format!("{image:?}: {error}")))?;
+        let is_sent = sent::is_sent(&reference);
         let mut answers = manager.find_tag(image).await.answers.into_iter();
         Ok(Self {
             engine,
@@ -52,17 +54,22 @@ impl<'a> Source<'a> {
             reference,
             login,
             in_registry: OnceCell::new(),
-            owner: answers.find_map(|(node, origin)| origin?.is_own.then_some(node)),
+            owner: answers.find_map(|(node, origin)| (origin?.is_own || is_sent).then_some(node)),
         })
     }
 
     /// Nodes also load images from each other, so a name alone does not prove that its registry has the digest.
     pub(super) async fn check_origin(&self, policy: &ImagePolicy) -> Result<(), String> {
-        if self.owner.is_some() && allows_local(policy) {
+        // The entry `local` stands for the images of admins, and deployers send these.
+        let is_sent = sent::is_sent(&self.reference);
+        if self.owner.is_some() && allows_local(policy) && !is_sent {
             return Ok(());
         }
         if !allows_repository(policy, &self.reference) {
             return Err(wrong_origin(policy));
+        }
+        if is_sent {
+            return Ok(());
         }
 
         let found = self.ask_registry().await.map(drop);

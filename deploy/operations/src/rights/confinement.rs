@@ -3,6 +3,8 @@
 //! Specs are destructured without `..`, so a new field does not compile until it is judged here.
 
 use shoal_api_types::capability::full_name;
+use shoal_engine::image::reference::Reference;
+use shoal_engine::image::sent;
 use shoal_engine::runtime::capabilities;
 use shoal_proto::control::StackRequest;
 use shoal_proto::object::Task;
@@ -67,6 +69,7 @@ fn is_remote(LogDriver { name, options }: &LogDriver) -> bool {
 
 fn check_container(scope: Scope<'_>, service: &str, container: &ContainerSpec) -> Verdict {
     let ContainerSpec {
+        image,
         labels,
         privileges,
         mounts,
@@ -80,7 +83,6 @@ fn check_container(scope: Scope<'_>, service: &str, container: &ContainerSpec) -
         // The runtime refuses parameters outside the container's own namespaces.
         sysctls: _,
         // The other fields have no effect outside the container.
-        image: _,
         command: _,
         args: _,
         hostname: _,
@@ -124,11 +126,22 @@ fn check_container(scope: Scope<'_>, service: &str, container: &ContainerSpec) -
         return Err(Refusal::for_admins(&format!("the capability {name:?}")));
     }
 
+    check_image(scope, image)?;
     host.as_deref().map_or(Ok(()), check_host_options)?;
     check_labels(scope, labels)?;
     mounts
         .iter()
         .try_for_each(|mount| check_mount(scope, service, mount))
+}
+
+/// The name decides, because nodes run a sent image under no other one.
+fn check_image(scope: Scope<'_>, image: &str) -> Verdict {
+    match Reference::parse(image) {
+        Ok(name) if sent::is_sent(&name) && !sent::belongs_to(&name, scope.stack) => Err(
+            Refusal::for_admins(&format!("the image {image:?} of another stack")),
+        ),
+        _ => Ok(()),
+    }
 }
 
 fn check_host_options(host: &HostOptions) -> Verdict {

@@ -50,6 +50,10 @@ pub(super) fn refusal(
         ));
     }
 
+    if let Some(full) = shoal.problems.iter().find(|problem| problem.kind == "disk") {
+        return Some(format!("{name} takes no tasks in Shoal: {}", full.message));
+    }
+
     let mut labelled = shoal.clone();
     labelled.spec.labels = docker.spec.labels.clone();
     labelled.spec.labels.extend(shoal.spec.labels.clone());

@@ -1,7 +1,7 @@
 //! Stops the services of a record in one cluster, and starts them in the other.
 
 use anyhow::{Context as _, bail};
-use shoal_api_types::ClusterVolume;
+use shoal_api_types::{ClusterVolume, Task};
 use shoal_provision::import::{Container, Cutover, Phase, Record, VolumeCopy};
 
 use super::prepare::copy_volumes;
@@ -111,9 +111,20 @@ async fn try_undo(swarms: &Swarms<'_>, cutover: &Cutover) -> anyhow::Result<()> 
     output::line(format!("{}: stopping in Shoal", cutover.title()))?;
     Starter::new(swarms, Side::Shoal).pause_only(&[]).await?;
     let present = cluster(shoal).await?;
-    for service in cutover.services_in(&present) {
+    let services = cutover.services_in(&present);
+    for service in &services {
         remove(shoal, &format!("/services/{}", service.id)).await?;
     }
+    // A task may have moved to a node without Docker, and write to a shared volume from there.
+    wait(swarms.args.timeout, async || {
+        let tasks: Vec<Task> = shoal.get("/tasks").list().await?;
+        let is_own = |task: &Task| services.iter().any(|service| service.id == task.service_id);
+        let left = tasks
+            .iter()
+            .find(|task| is_own(task) && task.status.state == "running");
+        Ok(left.map(|task| format!("the task {} still runs in Shoal", task.id)))
+    })
+    .await?;
     await_exits(swarms, Side::Shoal, |one| cutover.has_container(one)).await?;
 
     // The containers of an interrupted import may still be stopping.

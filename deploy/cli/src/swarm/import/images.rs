@@ -25,7 +25,7 @@ struct Image {
     id: String,
 }
 
-async fn id_of(daemon: &Client, image: &str) -> anyhow::Result<Option<String>> {
+pub(super) async fn id_of(daemon: &Client, image: &str) -> anyhow::Result<Option<String>> {
     match daemon.get(format!("/images/{image}/json")).decode().await {
         Ok(Image { id }) => Ok(Some(id)),
         Err(error) if is_not_found(&error) => Ok(None),

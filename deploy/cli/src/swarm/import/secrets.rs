@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use shoal_api_types::{Accepted, Node, Payload, PayloadSpec};
 use shoal_provision::import::SECRET_READER;
 
+use super::images::id_of;
 use super::start::{remove, tasks_of, wait};
 use super::swarms::{Host, Swarms, containers};
-use crate::client::is_not_found;
 use crate::output;
 
 pub(super) async fn copy(swarms: &Swarms<'_>, secrets: &[Payload]) -> anyhow::Result<()> {
@@ -39,8 +39,11 @@ pub(super) async fn copy(swarms: &Swarms<'_>, secrets: &[Payload]) -> anyhow::Re
 
 async fn copy_on(swarms: &Swarms<'_>, host: &Host, secrets: &[Payload]) -> anyhow::Result<()> {
     host.step(&["create-reader"], &[]).await?;
+    // For a name, dockerd would prefer the image of a registry, which would then get the secrets.
+    let image = id_of(&host.docker, SECRET_READER).await?;
+    let image = image.with_context(|| format!("Docker has lost the image {SECRET_READER}"))?;
     let request = swarms.docker().post("/services/create");
-    let reader: Accepted = request.body(reader(host, secrets)).decode().await?;
+    let reader: Accepted = request.body(reader(host, &image, secrets)).decode().await?;
 
     let mut pid = 0;
     wait(swarms.args.timeout, async || {
@@ -80,7 +83,7 @@ async fn copy_on(swarms: &Swarms<'_>, host: &Host, secrets: &[Payload]) -> anyho
     Ok(())
 }
 
-fn reader(host: &Host, secrets: &[Payload]) -> Value {
+fn reader(host: &Host, image: &str, secrets: &[Payload]) -> Value {
     let reference = |secret: &Payload| {
         json!({
             "SecretID": secret.id,
@@ -92,7 +95,7 @@ fn reader(host: &Host, secrets: &[Payload]) -> Value {
         "Name": SECRET_READER,
         "TaskTemplate": {
             "ContainerSpec": {
-                "Image": SECRET_READER,
+                "Image": image,
                 "StopSignal": "SIGKILL",
                 "Secrets": Vec::from_iter(secrets.iter().map(reference)),
             },
@@ -108,9 +111,8 @@ async fn remove_reader(swarms: &Swarms<'_>) -> anyhow::Result<()> {
 
     let image = format!("/images/{SECRET_READER}");
     for host in &swarms.hosts {
-        match host.docker.get(format!("{image}/json")).done().await {
-            Err(error) if is_not_found(&error) => continue,
-            other => other?,
+        if id_of(&host.docker, SECRET_READER).await?.is_none() {
+            continue;
         }
         wait(swarms.args.timeout, async || {
             let all = containers(&host.docker).await?;

@@ -123,6 +123,23 @@ fn store_with(spec: &ServiceSpec) -> Store {
 }
 
 #[test]
+fn a_sent_image_serves_only_its_own_stack() {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    for (image, expected) in [
+        ("stack.invalid/shop/web:1", ALLOWED),
+        ("registry.test/blog/web:1", ALLOWED),
+        ("stack.invalid/blog/web:1", "of another stack"),
+        ("stack.invalid/shop_eu/web", "of another stack"),
+        (
+            &format!("stack.invalid/blog/shop/web@{digest}"),
+            "of another stack",
+        ),
+    ] {
+        expect_spec(store(), &with_container(json!({"image": image})), expected);
+    }
+}
+
+#[test]
 fn no_option_of_a_container_reaches_the_host() {
     for (container, expected) in [
         (
