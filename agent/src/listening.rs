@@ -17,9 +17,26 @@ use crate::executor::{Controller, End};
 
 /// A task that does not listen after this time counts as running.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
-/// Shortest and longest pause between two looks while an update may be waiting.
-const STARTING_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(100)];
-const RUNNING_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+/// An update may be waiting for a starting task.
+const STARTING_PAUSES: Pauses = Pauses {
+    age_divisor: 4,
+    shortest: Duration::from_millis(1),
+    longest: Duration::from_millis(100),
+};
+/// Nothing waits for a running task, and each look takes processor time from the tasks that start beside it.
+const RUNNING_PAUSES: Pauses = Pauses {
+    age_divisor: 1,
+    shortest: Duration::from_millis(200),
+    longest: Duration::from_secs(30),
+};
+
+/// The time between two looks is a part of the task's age, within limits.
+#[derive(Clone, Copy)]
+struct Pauses {
+    age_divisor: u32,
+    shortest: Duration,
+    longest: Duration,
+}
 
 /// The agent's knowledge of the ports of one task. The caller may drop all futures.
 pub(crate) struct Listening {
@@ -49,8 +66,8 @@ impl Listening {
         self.since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    fn pause(&mut self, [shortest, longest]: [Duration; 2]) -> Duration {
-        (self.age() / 4).clamp(shortest, longest)
+    fn pause(&mut self, pauses: Pauses) -> Duration {
+        (self.age() / pauses.age_divisor).clamp(pauses.shortest, pauses.longest)
     }
 
     /// Waits until a started task can get requests. Returns the reason if it never will.
