@@ -71,7 +71,7 @@ enum ServiceCommand {
     Create(Box<create::CreateArgs>),
     /// Execute a command in a task on any node
     #[command(
-        override_usage = "shoal service exec [OPTIONS] SERVICE[.SLOT] COMMAND [ARG...]",
+        override_usage = "shoal service exec [OPTIONS] SERVICE[.SLOT] [--] COMMAND [ARG...]",
         mut_args = for_tasks,
         after_help = "Without a slot, the first running task is used. In a global service, the slot is a node.
 

@@ -67,6 +67,7 @@ fn commands(lab: &Lab, manager: &str) -> anyhow::Result<()> {
     let terminal = r#"script -qec "stty rows 33 cols 111; $S service exec -t web busybox stty size" /dev/null"#;
     for (line, expected) in [
         ("$S service exec web env", "SLOT=1"),
+        ("$S service exec web -- env", "SLOT=1"),
         ("$S service exec each.m2 env", "NODE=m2"),
         ("$S service top web.2 -o pid,args", "httpd -f"),
         (terminal, "33 111"),

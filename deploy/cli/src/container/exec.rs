@@ -60,10 +60,7 @@ impl ExecArgs {
     }
 
     pub(crate) async fn run_in(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
-        let (container, command) = self
-            .command
-            .split_first()
-            .map_or(("", &[][..]), |(name, rest)| (name.as_str(), rest));
+        let (container, command) = split_target(&self.command);
         let stdin = self.interactive && !self.detach;
         if self.tty && stdin && !terminal::stdin_is_terminal() {
             return Err(fail(1, "the input device is not a TTY"));
@@ -127,6 +124,15 @@ impl ExecArgs {
     }
 }
 
+/// Returns the container or task, and the command. Users of kubectl write `--` between them, which the parser keeps.
+fn split_target(words: &[String]) -> (&str, &[String]) {
+    match words {
+        [name, dashes, command @ ..] if dashes == "--" => (name.as_str(), command),
+        [name, command @ ..] => (name.as_str(), command),
+        [] => ("", words),
+    }
+}
+
 /// Returns the exit status of an exec. With `may_be_cut`, a command that still runs has lost its connection.
 async fn exit_as(context: &Context, exec: &str, may_be_cut: bool) -> anyhow::Result<()> {
     // As with docker, a script can tell this from a failure of its command.
@@ -166,5 +172,20 @@ fn start_failed(error: anyhow::Error) -> anyhow::Error {
             fail(126, message)
         }
         _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_dashes_before_the_command_are_dropped() {
+        for line in ["web ls -- -l", "web -- ls -- -l"] {
+            let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+            let (name, command) = split_target(&words);
+            assert_eq!(name, "web");
+            assert_eq!(command.join(" "), "ls -- -l");
+        }
     }
 }
