@@ -21,8 +21,8 @@ use shoal_image::snapshot::Change;
 use shoal_image::{ByteStream, Digest};
 use shoal_model::{
     ContainerInspect, ContainerSummary, ContainersPruneReport, CreateRequest, CreateResponse,
-    ExecCreate, ExecInspect, ExecStart, Filters, PortBinding, Stats, Top, UpdateRequest,
-    UpdateResponse, WaitResponse,
+    ExecCreate, ExecInspect, ExecStart, Filters, HealthLogEntry, PortBinding, Stats, Top,
+    UpdateRequest, UpdateResponse, WaitResponse,
 };
 use shoal_runtime::cgroup::Cgroup;
 
@@ -387,6 +387,13 @@ impl Containers {
             inspected.size_root_fs = i64::try_from(written + below).ok();
         }
         Ok(inspected)
+    }
+
+    /// Returns the health check that has first made the container unhealthy since its start. Returns `None` if none
+    /// has, or if the daemon has restarted since.
+    pub fn condemning_check(&self, id: &str) -> Result<Option<HealthLogEntry>, Failure> {
+        let container = self.inner.containers.find(id)?;
+        Ok(health::condemning_check(&container))
     }
 
     /// Lists containers, the newest first.

@@ -65,6 +65,9 @@ pub struct HealthState {
     status: HealthStatus,
     failing_streak: i64,
     log: VecDeque<HealthLogEntry>,
+    /// The first check that has made the container unhealthy since its start. The checks go on while the container
+    /// is stopped for that, and push this one out of the log.
+    condemning: Option<HealthLogEntry>,
     /// Cancels the background task that executes the checks. `None` while no checks are executed.
     task: Option<CancellationToken>,
 }
@@ -175,12 +178,16 @@ impl HealthState {
             output.truncate(end);
             output.push_str("...");
         }
-        self.log.push_back(HealthLogEntry {
+        let entry = HealthLogEntry {
             start: result.start.to_string(),
             end: result.end.to_string(),
             exit_code: result.exit_code,
             output,
-        });
+        };
+        if self.status == HealthStatus::Unhealthy && before != HealthStatus::Unhealthy {
+            self.condemning.get_or_insert_with(|| entry.clone());
+        }
+        self.log.push_back(entry);
         self.status != before
     }
 
@@ -201,6 +208,10 @@ fn state(container: &Container) -> MutexGuard<'_, HealthState> {
 pub(crate) fn shown(container: &Container) -> Option<Health> {
     let state = state(container);
     (state.status != HealthStatus::None).then(|| state.shown())
+}
+
+pub(crate) fn condemning_check(container: &Container) -> Option<HealthLogEntry> {
+    state(container).condemning.clone()
 }
 
 pub(crate) fn status(container: &Container) -> HealthStatus {
@@ -470,6 +481,19 @@ mod tests {
         assert_eq!(shown.log.as_ref().map(Vec::len), Some(5));
         let output = &shown.log.unwrap()[0].output;
         assert_eq!(&output[OUTPUT..], "...");
+    }
+
+    #[test]
+    fn the_condemning_check_outlasts_the_log() {
+        let check = Check::of(&config(&["CMD", "a"])).unwrap();
+        let mut state = HealthState {
+            status: HealthStatus::Healthy,
+            ..HealthState::default()
+        };
+        for exit_code in [1, 2, 3, 0, 4, 5, 6, 7, 8] {
+            state.judge(&check, result(100, exit_code), Timestamp::ZERO);
+        }
+        assert_eq!(state.condemning.map(|check| check.exit_code), Some(2));
     }
 
     #[test]

@@ -108,3 +108,21 @@ fn a_diagnosis_has_the_evidence_of_other_nodes() -> anyhow::Result<()> {
     );
     lab.down()
 }
+
+#[test]
+fn the_evidence_is_the_check_that_condemned_the_task() -> anyhow::Result<()> {
+    let lab = Lab::up("condemned", 1, 0)?;
+    lab.load_image(&["m1"])?;
+
+    // The slow shutdown fails more checks than the container's log of checks keeps.
+    let check = "if [ -e /closed ]; then echo refused; else echo no templates; fi; exit 1";
+    let script = "trap ': >/closed; sleep 3; exit' TERM; sleep 999 & wait";
+    let line = "service create -d --name web --no-resolve-image --restart-condition none \
+                --health-interval 300ms --health-retries 2";
+    let mut words = Vec::from_iter(line.split_whitespace());
+    words.extend(["--health-cmd", check, NAME, "sh", "-c", script]);
+    lab.docker("m1", &words)?.ok()?;
+
+    prints(&lab, "service why web", &["not replaced", "| no templates"])?;
+    lab.down()
+}

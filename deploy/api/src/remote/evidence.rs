@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 use shoal_api_types::{Evidence, FailedCheck};
 use shoal_engine::container::LogOptions;
-use shoal_engine::model::Health;
+use shoal_engine::model::{Health, HealthLogEntry};
 use shoal_proto::error::Failure;
 
 use super::container_of;
@@ -23,7 +23,12 @@ pub(super) async fn of_task(context: Arc<Context>, request: Request) -> Result<R
 
     if request.query.text("health") == "true" {
         let container = context.engine.containers().inspect(&id, false).await?;
-        evidence.health_check = container.state.health.and_then(failed_check);
+        let condemning = context.engine.containers().condemning_check(&id)?;
+        let check = condemning.or_else(|| container.state.health.and_then(last_failed_check));
+        evidence.health_check = check.map(|check| FailedCheck {
+            exit_code: check.exit_code,
+            output: check.output,
+        });
     }
     match last_lines(&context, &id).await {
         Ok(lines) => evidence.log_lines = lines,
@@ -33,13 +38,9 @@ pub(super) async fn of_task(context: Arc<Context>, request: Request) -> Result<R
 }
 
 /// The stop of a container may kill a last check, so an earlier one with an output is the better evidence.
-fn failed_check(health: Health) -> Option<FailedCheck> {
+fn last_failed_check(health: Health) -> Option<HealthLogEntry> {
     let failed = health.log?.into_iter().filter(|check| check.exit_code != 0);
-    let check = failed.max_by_key(|check| !check.output.is_empty())?;
-    Some(FailedCheck {
-        exit_code: check.exit_code,
-        output: check.output,
-    })
+    failed.max_by_key(|check| !check.output.is_empty())
 }
 
 async fn last_lines(context: &Context, id: &str) -> Result<Vec<String>, Failure> {
