@@ -1,6 +1,9 @@
 //! Durations in Go's notation, such as `1h30m`, `1.5s` or `200ms`. The API uses nanoseconds.
+//!
+//! Docker's flags and options take Go's units, which end with hours. Shoal's own also take days and weeks.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 const UNITS: [(&str, f64); 8] = [
     ("ns", 1.0),
@@ -12,6 +15,9 @@ const UNITS: [(&str, f64); 8] = [
     ("m", 60e9),
     ("h", 3600e9),
 ];
+
+/// A day always has 24 hours, also when summer time begins or ends.
+const DAYS_AND_WEEKS: [(&str, f64); 2] = [("d", 86_400e9), ("w", 604_800e9)];
 
 /// Reason why a text is no duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +38,34 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
     })
 }
 
-/// Parses a duration into nanoseconds. `round` turns a fraction into whole nanoseconds.
+/// Parses like [`nanoseconds`], and also takes days and weeks, as in `30d`, `1w` or `1d12h`.
+pub fn with_days(text: &str) -> Result<i64, String> {
+    sum(text, f64::trunc, &DAYS_AND_WEEKS).map_err(|_| {
+        format!(
+            "invalid duration '{text}' (expected numbers with units ms, s, m, h, d or w, for \
+             example 1d12h)"
+        )
+    })
+}
+
+/// Parses like [`with_days`], and refuses zero and negative durations.
+pub fn positive(text: &str) -> Result<Duration, String> {
+    match u64::try_from(with_days(text)?) {
+        Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
+        _ => Err("the duration must be positive".to_owned()),
+    }
+}
+
+/// Parses a duration with Go's units into nanoseconds. `round` turns a fraction into whole nanoseconds.
 pub fn parse(text: &str, round: fn(f64) -> f64) -> Result<i64, ParseError<'_>> {
+    sum(text, round, &[])
+}
+
+fn sum<'a>(
+    text: &'a str,
+    round: fn(f64) -> f64,
+    further_units: &[(&'static str, f64)],
+) -> Result<i64, ParseError<'a>> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -57,7 +89,8 @@ pub fn parse(text: &str, round: fn(f64) -> f64) -> Result<i64, ParseError<'_>> {
         }
 
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let scale = match UNITS.iter().find(|(name, _)| *name == unit) {
+        let mut units = UNITS.iter().chain(further_units);
+        let scale = match units.find(|(name, _)| *name == unit) {
             Some((_, scale)) => *scale,
             None if unit.is_empty() => return Err(ParseError::MissingUnit),
             None => return Err(ParseError::UnknownUnit(unit)),
@@ -164,6 +197,22 @@ mod tests {
         }
         for text in ["", "5", "s", "1d", "1.2.3s", ".s", "9999999999h", "1 s"] {
             assert!(nanoseconds(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn own_durations_take_days_and_weeks() {
+        for (text, hours) in [
+            ("30d", 720),
+            ("1w", 168),
+            ("1d12h", 36),
+            ("1.5d", 36),
+            ("60m", 1),
+        ] {
+            assert_eq!(positive(text), Ok(Duration::from_hours(hours)), "{text}");
+        }
+        for text in ["", "d", "1y", "1d1", "99999w", "0d", "-1d"] {
+            assert!(positive(text).is_err(), "{text}");
         }
     }
 

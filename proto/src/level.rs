@@ -107,6 +107,8 @@ pub enum Feature {
     Growth,
     /// Services have routes with certificates, and their requests promote canaries and scale them.
     Routes,
+    /// The store has problems and their receivers, and jobs have a timeout.
+    Problems,
 }
 
 impl Feature {
@@ -154,7 +156,8 @@ impl Feature {
             | Self::Volumes
             | Self::Backups
             | Self::Growth
-            | Self::Routes => 4,
+            | Self::Routes
+            | Self::Problems => 4,
         }
     }
 

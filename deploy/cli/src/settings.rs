@@ -65,7 +65,7 @@ fn flag<S>(row: &Extension<S>) -> Option<Arg> {
             .value_parser(BoolValueParser::new().map(|is_on| is_on.to_string())),
         Flag::Duration => flag
             .value_name("DURATION")
-            .value_parser(|text: &str| duration::nanoseconds(text).map(duration::show)),
+            .value_parser(|text: &str| duration::with_days(text).map(duration::show)),
         Flag::Port => flag
             .value_name("PORT")
             .value_parser(value_parser!(u16).map(|port| port.to_string())),

@@ -1,10 +1,14 @@
 //! The times that a cron expression names in a time zone.
 //!
 //! The rules of the zones are compiled in. Hosts may have other rules or none, and all managers have to agree.
+//!
+//! The times of `@every` are the multiples of its period since 1970. So they need no stored beginning, and no update
+//! or change of the leader shifts them.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
+use shoal_proto::duration;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{SCHEDULE, SCHEDULE_TIME_ZONE};
 use shoal_proto::job::Schedule;
@@ -13,11 +17,29 @@ use shoal_proto::time::Timestamp;
 /// Longest expression in bytes. Each check of a job parses it again.
 const LONGEST: usize = 1_000;
 
+const DAYS: [&str; 7] = [
+    "SUNDAY",
+    "MONDAY",
+    "TUESDAY",
+    "WEDNESDAY",
+    "THURSDAY",
+    "FRIDAY",
+    "SATURDAY",
+];
+
 /// A value, and the name of its setting for messages.
 type Setting<'a> = (&'a str, &'a str);
 
+enum Expression {
+    Cron(Box<Cron>),
+    /// `seconds` is at least 1.
+    Every {
+        seconds: i64,
+    },
+}
+
 pub(crate) struct Calendar {
-    cron: Cron,
+    expression: Expression,
     zone: TimeZone,
 }
 
@@ -27,23 +49,32 @@ impl Calendar {
         let name = schedule.time_zone.as_deref();
         let zone = zone(name.map(|name| (name, SCHEDULE_TIME_ZONE)))?;
         let cron = schedule.cron.as_deref().map(|text| parse((text, SCHEDULE)));
-        Ok(cron.transpose()?.map(|cron| Self { cron, zone }))
+        Ok(cron
+            .transpose()?
+            .map(|expression| Self { expression, zone }))
     }
 
     /// Without a zone, the times are in UTC.
     pub(crate) fn new(cron: Setting<'_>, time_zone: Option<Setting<'_>>) -> Result<Self, Failure> {
         Ok(Self {
-            cron: parse(cron)?,
+            expression: parse(cron)?,
             zone: zone(time_zone)?,
         })
     }
 
     /// Returns the first time after `time`; `None` if there is none.
     pub(crate) fn after(&self, time: Timestamp) -> Option<Timestamp> {
-        let second = jiff::Timestamp::from_second(time.0.div_euclid(1_000_000_000)).ok()?;
-        let local = second.to_zoned_datetime(self.zone.clone());
-        let next = self.cron.find_next_occurrence(&local, false).ok()?;
-        Some(Timestamp::from_seconds(next.timestamp().as_second())).filter(|next| *next > time)
+        let second = time.0.div_euclid(1_000_000_000);
+        let next = match &self.expression {
+            Expression::Every { seconds } => (second.div_euclid(*seconds) + 1) * *seconds,
+            Expression::Cron(cron) => {
+                let instant = jiff::Timestamp::from_second(second).ok()?;
+                let local = instant.to_zoned_datetime(self.zone.clone());
+                let next = cron.find_next_occurrence(&local, false).ok()?;
+                next.timestamp().as_second()
+            }
+        };
+        Some(Timestamp::from_seconds(next)).filter(|next| *next > time)
     }
 
     /// Returns the first time after `time` that lies in none of the spans.
@@ -76,25 +107,76 @@ fn zone(chosen: Option<Setting<'_>>) -> Result<TimeZone, Failure> {
     TimeZone::tzif(name, rules).map_err(|error| Failure::internal(&error))
 }
 
-fn parse((text, setting): Setting<'_>) -> Result<Cron, Failure> {
+/// Returns whether an expression is valid, but has a form that release 0.3 cannot parse.
+pub(crate) fn is_newer(text: &str) -> bool {
+    parse((text, "")).is_ok() && parser(false).parse(text).is_err()
+}
+
+fn parse((text, setting): Setting<'_>) -> Result<Expression, Failure> {
     if text.len() > LONGEST {
         return Err(Failure::invalid(format!(
             "{setting} cannot be longer than {LONGEST} bytes"
         )));
     }
 
+    let expected = |form: String| {
+        Failure::invalid(format!(
+            "invalid value {text:?} of {setting}: expected {form}"
+        ))
+    };
+    if let Some(period) = text.trim().to_ascii_lowercase().strip_prefix("@every") {
+        return every(period.trim()).ok_or_else(|| {
+            expected("a period of whole seconds, such as \"@every 1h\"".to_owned())
+        });
+    }
+    match parser(true).parse(&with_short_days(text)) {
+        Ok(cron) => Ok(Expression::Cron(Box::new(cron))),
+        Err(error) => Err(expected(format!(
+            "a cron expression such as \"0 3 * * *\" ({error})"
+        ))),
+    }
+}
+
+fn every(period: &str) -> Option<Expression> {
+    let period = duration::positive(period).ok()?;
+    let seconds = i64::try_from(period.as_secs()).ok()?;
+    (period.subsec_nanos() == 0).then_some(Expression::Every { seconds })
+}
+
+/// With `has_open_steps`, a step needs no end of its range, as in `0/15`.
+fn parser(has_open_steps: bool) -> CronParser {
     // By the default rule, `30 2,14 * * *` would fire twice in the night in which summer time ends.
-    let parser = CronParser::builder()
+    CronParser::builder()
+        .sloppy_ranges(has_open_steps)
         .seconds(Seconds::Optional)
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
-        .build();
-    parser.parse(text).map_err(|error| {
-        Failure::invalid(format!(
-            "invalid value {text:?} of {setting}: expected a cron expression such as \
-             \"0 3 * * *\" ({error})"
-        ))
-    })
+        .build()
+}
+
+/// Rewrites the days of the week for the library, which knows only names of three letters and ascending ranges.
+fn with_short_days(text: &str) -> String {
+    let mut text = text.trim().to_ascii_uppercase();
+    for day in DAYS {
+        text = text.replace(day, &day[..3]);
+    }
+
+    let Some((others, days)) = text.rsplit_once(char::is_whitespace) else {
+        return text;
+    };
+    let days = Vec::from_iter(days.split(',').map(split_at_sunday));
+    format!("{others} {}", days.join(","))
+}
+
+/// Turns `FRI-MON` into `FRI-SAT,SUN-MON`. Leaves all other items of a list as they are.
+fn split_at_sunday(item: &str) -> String {
+    let number = |name: &str| DAYS.iter().position(|day| day[..3] == *name);
+    match item.split_once('-') {
+        Some((first, last)) if number(last).is_some() && number(first) > number(last) => {
+            format!("{first}-SAT,SUN-{last}")
+        }
+        _ => item.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -126,6 +208,35 @@ mod tests {
             ["26T00:30", "26T13:30", "27T01:30"]
         );
         assert_eq!(times("30 2 * * *", "2025-10-26T01:10:00.5Z")[0], "27T01:30");
+    }
+
+    #[test]
+    fn periods_open_steps_and_full_names_are_newer_forms() {
+        // The first of January 2025 is a Wednesday.
+        for (cron, expected) in [
+            ("@every 1h", ["01T01:00", "01T02:00", "01T03:00"]),
+            ("@EVERY 90m", ["01T01:30", "01T03:00", "01T04:30"]),
+            ("@every 1w", ["02T00:00", "09T00:00", "16T00:00"]),
+            ("0/15 * * * *", ["01T00:15", "01T00:30", "01T00:45"]),
+            ("40/15 * * * *", ["01T00:40", "01T00:55", "01T01:40"]),
+            ("0 3 * * Sunday", ["05T02:00", "12T02:00", "19T02:00"]),
+            (
+                "0 3 * * monday-TUESDAY,fri",
+                ["03T02:00", "06T02:00", "07T02:00"],
+            ),
+            ("0 3 * * Saturday-Mon", ["04T02:00", "05T02:00", "06T02:00"]),
+        ] {
+            assert_eq!(times(cron, "2025-01-01T00:00:00Z"), expected, "{cron}");
+            assert!(is_newer(cron), "{cron}");
+        }
+
+        assert_eq!(
+            times("0 3 * * sat-sun", "2025-01-01T00:00:00Z"),
+            ["04T02:00", "05T02:00", "11T02:00"]
+        );
+        for cron in ["0 3 * * sat-sun", "*/15 * * * MON-FRI", "@daily", "never"] {
+            assert!(!is_newer(cron), "{cron}");
+        }
     }
 
     #[test]

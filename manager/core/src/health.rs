@@ -7,11 +7,13 @@
 
 mod backups;
 mod data;
+mod jobs;
 mod node;
 mod service;
 
 pub use self::backups::{BackupFault, BackupTrouble};
 pub use self::data::{DataFault, DataTrouble};
+pub use self::jobs::{JobFault, JobTrouble};
 pub use self::node::{ManagerFault, NodeHealth};
 pub(crate) use self::service::of_update;
 pub use self::service::{ServiceHealth, TaskCounts};
@@ -48,6 +50,7 @@ pub enum Condition {
     Running,
     Completed,
     Failed,
+    Stuck,
     Replaced,
     // Nodes
     Ready,
@@ -96,6 +99,7 @@ impl Condition {
             Self::Running => ("running", Urgency::Busy),
             Self::Completed => ("completed", Urgency::Good),
             Self::Failed => ("failed", Urgency::Bad),
+            Self::Stuck => ("stuck", Urgency::Bad),
             Self::Replaced => ("replaced", Urgency::Idle),
             Self::Ready => ("ready", Urgency::Good),
             Self::Joining => ("joining", Urgency::Busy),

@@ -90,6 +90,14 @@ impl<S: Extended> Extension<S> {
         }
     }
 
+    /// Returns whether the spec gives the setting a duration with days or weeks, which release 0.3 refuses.
+    pub fn has_days(&self, spec: &S) -> bool {
+        let is_duration = self.flag == Flag::Duration
+            || matches!(self.flag, Flag::Text(name) if name.starts_with("DURATION"));
+        let text = spec.labels().get(self.label).map_or("", |text| text.trim());
+        is_duration && duration::with_days(text).is_ok() && duration::nanoseconds(text).is_err()
+    }
+
     /// Returns whether the typed field has a value that the codec stores. Copies the spec.
     pub fn is_set(&self, spec: &S) -> bool {
         let mut without = spec.clone();
@@ -153,6 +161,6 @@ pub trait Extended: Clone + PartialEq + 'static {
 }
 
 pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let nanoseconds = duration::nanoseconds(text).ok()?;
+    let nanoseconds = duration::with_days(text).ok()?;
     nanoseconds.try_into().ok().map(Duration::from_nanos)
 }

@@ -10,6 +10,7 @@ use crate::level::Feature;
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
 
 pub const DNS_TASKS: &str = "shoal.dns-tasks";
+pub const JOB_TIMEOUT: &str = "shoal.job-timeout";
 pub const REBALANCE: &str = "shoal.rebalance";
 pub const SCHEDULE: &str = "shoal.schedule";
 pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
@@ -169,6 +170,17 @@ const JOBS: Group<ServiceSpec> = Group {
             set: set_schedule_missed,
             reset: |spec| spec.schedule.missed = Missed::default(),
         },
+        Extension {
+            label: JOB_TIMEOUT,
+            help: "Time after which a run of a job is stopped and fails (e.g., 2h; '' removes it)",
+            flag: Flag::Text("DURATION"),
+            values: "a duration of at least 1s",
+            default: "none",
+            example: "2h",
+            below: Below::RefusedIfNew(Feature::Problems, OldLabel::Renamed),
+            set: set_job_timeout,
+            reset: |spec| spec.job_timeout = None,
+        },
     ],
 };
 
@@ -249,6 +261,11 @@ fn set_schedule_missed(spec: &mut ServiceSpec, text: &str) -> Option<()> {
         _ => return None,
     };
     Some(())
+}
+
+fn set_job_timeout(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let time = parse_duration(text)?;
+    (time >= Duration::from_secs(1)).then(|| spec.job_timeout = Some(time))
 }
 
 #[cfg(test)]

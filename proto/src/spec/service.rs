@@ -33,6 +33,9 @@ pub struct ServiceSpec {
     pub mode: ServiceMode,
     #[serde(skip_serializing_if = "Schedule::is_default")]
     pub schedule: Schedule,
+    /// Time after which a run of a job is stopped and fails; `None` if there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_timeout: Option<Duration>,
     /// Settings for updates; `None` selects the defaults of [`UpdateConfig`].
     pub update: Option<UpdateConfig>,
     /// Settings for rollbacks; `None` selects the defaults of [`UpdateConfig`].

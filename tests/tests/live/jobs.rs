@@ -5,6 +5,8 @@ use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
+use super::why::prints;
+
 #[test]
 fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()> {
     let lab = Lab::up("jobs", 1, 0)?;
@@ -43,5 +45,30 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
         Ok(())
     };
     until(60, "the schedule fires", fires)?;
+    lab.down()
+}
+
+#[test]
+fn a_run_that_hangs_is_shown_and_a_timeout_ends_it() -> anyhow::Result<()> {
+    let lab = Lab::up("hanging", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let line = "service create -d --name backup --mode replicated-job --no-resolve-image \
+                --stop-signal KILL --label";
+    let mut words = Vec::from_iter(line.split_whitespace());
+    words.extend(["shoal.schedule=@every 2s", NAME, "sleep", "999"]);
+    lab.docker("m1", &words)?.ok()?;
+
+    prints(
+        &lab,
+        "service why backup",
+        &["not as wanted", "schedule skip"],
+    )?;
+    prints(&lab, "service ls", &["(0/1 completed, stuck)"])?;
+
+    // Each time changes the service, so an update can meet a newer version.
+    prints(&lab, "service update -d --job-timeout 1s backup", &[])?;
+    let texts = ["Problem:", "timed out after 1s"];
+    prints(&lab, "service inspect --pretty backup", &texts)?;
+    prints(&lab, "service ls", &["(0/1 completed, failed)"])?;
     lab.down()
 }

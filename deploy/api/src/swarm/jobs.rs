@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_manager_core::health::JobTrouble;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::job::RunState;
@@ -35,6 +36,15 @@ pub(crate) async fn run(context: Arc<Context>, request: Request) -> Result<Respo
         ControlResponse::Service(service, _) => json(&convert::job_status(&service.job)),
         other => Err(unexpected(&other)),
     }
+}
+
+pub(super) fn trouble(store: &Store, service: &Service) -> Option<model::JobTrouble> {
+    let trouble = JobTrouble::of(store, service)?;
+    Some(model::JobTrouble {
+        fault: trouble.fault.as_str().to_owned(),
+        message: trouble.message,
+        command: trouble.command,
+    })
 }
 
 /// Returns the iteration of a job's task; `None` for other tasks.

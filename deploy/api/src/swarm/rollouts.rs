@@ -113,7 +113,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
 
 pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
     let parse = |text: &str| {
-        let nanoseconds = duration::nanoseconds(text)
+        let nanoseconds = duration::with_days(text)
             .map_err(|error| ApiError::invalid(format!("invalid deadline: {error}")))?;
         convert::duration("deadline", nanoseconds)
     };

@@ -39,6 +39,9 @@ fn shown(caller: &Caller, store: &Store, service: &Service) -> model::Service {
     if let Some(previous) = &mut shown.previous_spec {
         hide::service(caller, previous);
     }
+    if let Some(status) = &mut shown.job_status {
+        status.trouble = jobs::trouble(store, service);
+    }
     shown
 }
 

@@ -247,6 +247,19 @@ pub struct JobStatus {
     /// The last runs, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<JobRun>,
+    /// `None` if the job is well.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<JobTrouble>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct JobTrouble {
+    /// `failed` or `stuck`.
+    pub fault: String,
+    pub message: String,
+    /// The next step, for a shell.
+    pub command: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -254,6 +267,9 @@ pub struct JobStatus {
 pub struct JobRun {
     pub iteration: u64,
     pub state: RunState,
+    /// Number of nodes that have missed the run, because they still worked for an earlier one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub skipped_nodes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled_for: Option<String>,
     pub started_at: String,

@@ -22,7 +22,7 @@ use crate::volume::cluster;
 pub(super) struct DrainArgs {
     /// Time after which the remaining tasks stop (default 10m, or the cluster's --drain-deadline); the
     /// default of 10m stops no task that waits for its volume to follow
-    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::with_days)]
     deadline: Option<i64>,
     /// Exit immediately instead of waiting for the tasks to move
     #[arg(short, long)]

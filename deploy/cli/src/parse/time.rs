@@ -10,7 +10,7 @@ use super::duration;
 /// Parses a time into the API's format: seconds since 1970, with nanoseconds after the decimal
 /// point.
 pub(crate) fn instant(text: &str, now: Timestamp) -> Result<String, String> {
-    if let Ok(nanos) = duration::nanoseconds(text)
+    if let Ok(nanos) = duration::with_days(text)
         && text != "0"
     {
         let then = now.as_nanosecond() - i128::from(nanos);
@@ -63,6 +63,7 @@ mod tests {
     fn forms() {
         let now = Timestamp::from_second(1_000_000).unwrap();
         assert_eq!(instant("10s", now).unwrap(), "999990.000000000");
+        assert_eq!(instant("1d", now).unwrap(), "913600.000000000");
         assert_eq!(instant("1700000000", now).unwrap(), "1700000000");
         assert_eq!(
             instant("1970-01-01T00:00:01.5Z", now).unwrap(),

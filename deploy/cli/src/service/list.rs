@@ -133,15 +133,18 @@ fn replicas(service: &Service) -> String {
     let status = service.service_status.unwrap_or_default();
     let base = format!("{}/{}", status.running_tasks, status.desired_tasks);
     let mode = &service.spec.mode;
+    let job_status = service.job_status.as_ref();
+    let trouble = job_status.and_then(|job| job.trouble.as_ref());
+    let fault = trouble.map_or(String::new(), |trouble| format!(", {}", trouble.fault));
     if let Some(job) = &mode.replicated_job {
         let all = job.total_completions.unwrap_or(0);
-        return format!("{base} ({}/{all} completed)", status.completed_tasks);
+        return format!("{base} ({}/{all} completed{fault})", status.completed_tasks);
     }
 
     if mode.global_job.is_some() {
         let completed = status.completed_tasks;
         return format!(
-            "{base} ({completed}/{} completed)",
+            "{base} ({completed}/{} completed{fault})",
             status.desired_tasks + completed
         );
     }
@@ -242,6 +245,10 @@ mod tests {
             json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 5}}}, "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}}),
         );
         assert_eq!(replicas(&job), "1/2 (3/5 completed)");
+        let stuck: Service = typed(
+            json!({"Spec": {"Mode": {"GlobalJob": {}}}, "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 1}, "JobStatus": {"Trouble": {"Fault": "stuck"}}}),
+        );
+        assert_eq!(replicas(&stuck), "1/1 (0/1 completed, stuck)");
         let limited: Service = typed(
             json!({"Spec": {"Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"MaxReplicas": 2}}}, "ServiceStatus": {}}),
         );

@@ -73,6 +73,12 @@ fn job_status(text: &mut String, status: Option<&JobStatus>) {
     let Some(status) = status else { return };
 
     text.push_str("JobStatus:\n");
+    if let Some(trouble) = &status.trouble {
+        text.push_str(&format!(
+            " Problem:\t{}\n Next step:\t{}\n",
+            trouble.message, trouble.command
+        ));
+    }
     for (label, time) in [
         ("Next run", &status.next_execution),
         ("Queued", &status.queued),
@@ -83,8 +89,13 @@ fn job_status(text: &mut String, status: Option<&JobStatus>) {
         }
     }
     for run in status.runs.iter().rev() {
+        let skipped = match run.skipped_nodes {
+            0 => String::new(),
+            1 => " without 1 node".to_owned(),
+            count => format!(" without {count} nodes"),
+        };
         let line = format!(
-            " Iteration {}:\t{} {} {}",
+            " Iteration {}:\t{} {}{skipped} {}",
             run.iteration,
             run.started_at,
             run.state.as_str(),

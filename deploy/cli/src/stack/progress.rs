@@ -12,6 +12,7 @@ use crate::client::Request;
 use crate::context::Context;
 use crate::exit::{INTERRUPTED, fail};
 use crate::output;
+use crate::parse::duration;
 use crate::service::progress::{Line, Screen, despite_outages};
 use crate::volume::cluster::move_lines;
 
@@ -26,15 +27,8 @@ pub(super) struct WaitFlags {
     #[arg(short, long)]
     pub(super) quiet: bool,
     /// Fail if the services have not converged after this time (e.g., 5m); the managers go on
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::positive)]
     timeout: Option<Duration>,
-}
-
-pub(crate) fn positive_duration(text: &str) -> Result<Duration, String> {
-    match u64::try_from(shoal_proto::duration::nanoseconds(text)?) {
-        Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
-        _ => Err("the duration must be positive".to_owned()),
-    }
 }
 
 impl WaitFlags {

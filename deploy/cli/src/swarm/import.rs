@@ -24,7 +24,7 @@ use crate::context::Context;
 use crate::exit::fail;
 use crate::machine::fleet::LoginFlags;
 use crate::output;
-use crate::stack::progress::positive_duration;
+use crate::parse::duration;
 
 /// Number of times that a group is prepared while Docker keeps changing it.
 const PREPARATIONS: usize = 3;
@@ -55,7 +55,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, conflicts_with = "undo")]
     secrets: bool,
     /// Time for which tasks may stop or start
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = positive_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::positive)]
     timeout: Duration,
     /// Run imported stacks in Docker again, with the data that they had before the import
     #[arg(long)]

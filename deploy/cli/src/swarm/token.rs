@@ -67,7 +67,7 @@ Example:
   shoal swarm join-token create --ttl 1h --uses 1 --label zone=a worker")]
 struct CreateArgs {
     /// Time after which the token expires (default never)
-    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::with_days)]
     ttl: Option<i64>,
     /// Number of nodes that can join (default unlimited)
     #[arg(long, value_name = "N")]

@@ -59,7 +59,7 @@ pub(super) struct UpgradeArgs {
 }
 
 fn seconds(text: &str) -> anyhow::Result<Duration> {
-    let nanoseconds = duration::nanoseconds(text).map_err(|error| anyhow!("{error}"))?;
+    let nanoseconds = duration::with_days(text).map_err(|error| anyhow!("{error}"))?;
     let time = u64::try_from(nanoseconds).map(Duration::from_nanos).ok();
     time.filter(|time| time.as_secs() >= 1)
         .context("expected at least 1s")

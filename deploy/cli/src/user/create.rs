@@ -21,7 +21,7 @@ use crate::{contexts, human, output, terminal};
 
 Example:
   shoal user create ann --role viewer
-  shoal user create ci --role deployer --stack shop --route-host shop.example.com --ttl 720h
+  shoal user create ci --role deployer --stack shop --route-host shop.example.com --ttl 30d
   docker context import prod ci.dockercontext     on the user's machine"
 )]
 pub(super) struct CreateArgs {
@@ -34,8 +34,8 @@ pub(super) struct CreateArgs {
     /// Host that a deployer may route, or *.DOMAIN for all below it; can be repeated
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     route_host: Vec<String>,
-    /// Time after which the user expires (default 8760h, a year)
-    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
+    /// Time after which the user expires (default 365d)
+    #[arg(long, value_name = "DURATION", value_parser = duration::with_days)]
     ttl: Option<i64>,
     /// File for the context, or - for standard output (default NAME.dockercontext)
     #[arg(short, long, value_name = "FILE")]

@@ -154,6 +154,7 @@ fn service(
         digest_source: _,
         mode: _,
         schedule: _,
+        job_timeout: _,
         update: _,
         rollback: _,
         volume_affinity: _,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use shoal_engine::builder::cache::filter::parse_age;
 use shoal_operations::advisories::{AdvisoryOptions, Ecosystem};
+use shoal_proto::duration;
 
 use super::settings::Reader;
 
@@ -33,12 +33,12 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<AdvisoryOptions> {
         source,
         ecosystems: ecosystems.map_err(|error: String| anyhow!("advisory-ecosystems: {error}"))?,
         update_every,
-        max_age: time("advisory-max-age", &text("advisory-max-age", "336h"))?,
+        max_age: time("advisory-max-age", &text("advisory-max-age", "14d"))?,
     })
 }
 
 fn time(key: &str, text: &str) -> anyhow::Result<Duration> {
-    let time = parse_age(text).ok().filter(|time| !time.is_zero());
+    let time = duration::positive(text).ok();
     time.with_context(|| format!("invalid {key} {text:?}: expected a time such as 24h"))
 }
 

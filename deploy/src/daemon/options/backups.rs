@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use shoal_engine::builder::cache::filter::parse_age;
+use shoal_proto::duration;
 
 use super::settings::Reader;
 
@@ -33,9 +33,8 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<Option<BackupOptions>>
              the cluster's keys"
         );
     }
-    let every = parse_age(every)
+    let every = duration::positive(every)
         .ok()
-        .filter(|every| !every.is_zero())
         .with_context(|| format!("invalid backup-every {every:?}: expected a time such as 24h"))?;
     let keep = usize::try_from(keep).ok().filter(|keep| *keep > 0);
     Ok(Some(BackupOptions {

@@ -322,7 +322,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("advisory-update-every", Text, Start,
         "Time between two downloads of advisories [default: off]"),
     directive("advisory-max-age", Text, Start,
-        "Time without a changed record after which advisories count as old [default: 336h]"),
+        "Time without a changed record after which advisories count as old [default: 14d]"),
     directive("backup-to", Text, Start,
         "Folder for regular backups of the cluster, which this node writes while it is a manager"),
     directive("backup-every", Text, Start, "Time between two backups [default: 24h]"),

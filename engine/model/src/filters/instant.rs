@@ -4,6 +4,7 @@
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use shoal_proto::duration;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
@@ -26,7 +27,12 @@ impl Filters {
             )));
         }
 
-        let Some(nanos) = nanos_since_1970(text, now) else {
+        // Shoal's own filter also takes days and weeks.
+        let age = duration::with_days(text)
+            .ok()
+            .filter(|_| name == "unused-for");
+        let days_ago = age.map(|age| i128::from(now.0) - i128::from(age));
+        let Some(nanos) = nanos_since_1970(text, now).or(days_ago) else {
             return Err(Failure::invalid(format!(
                 "failed to parse value as time or duration: {text:?}"
             )));
@@ -87,6 +93,13 @@ mod tests {
             read("2020-01-04").unwrap(),
             read("2020-01-04T00:00:00").unwrap()
         );
+    }
+
+    #[test]
+    fn the_time_without_use_may_have_days() {
+        let filters = Filters::default().with("unused-for", "1d");
+        let since = filters.instant("unused-for", Timestamp::from_seconds(100_000));
+        assert_eq!(since, Ok(Some(Timestamp::from_seconds(13_600))));
     }
 
     #[test]

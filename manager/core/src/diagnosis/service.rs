@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume};
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
-use crate::health::{self, BackupTrouble, Condition, DataTrouble};
+use crate::health::{self, BackupTrouble, Condition, DataTrouble, JobFault, JobTrouble};
 use crate::hosts::problems;
 use crate::restart::has_ended_by_itself;
 use crate::revision::beyond_previous;
@@ -57,15 +56,8 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
         findings.extend(of_update(service, status));
         findings.extend(culprit(case, status).map(failure::describe));
     }
-    if let Some(run) = service
-        .job
-        .run()
-        .filter(|run| run.state == RunState::Failed)
-    {
-        findings.push(Finding::problem(
-            Kind::JobFailed,
-            format!("the last run failed: {}", run.error),
-        ));
+    for trouble in JobTrouble::of_runs(case.store, service) {
+        findings.push(of_job(service, trouble));
     }
 
     let needs_nodes = !service.spec.mode.is_job() || service.job.is_running();
@@ -73,6 +65,19 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
         findings.extend(of_skipped_nodes(case, global_nodes));
     }
     findings
+}
+
+fn of_job(service: &Service, trouble: JobTrouble) -> Finding {
+    match trouble.fault {
+        JobFault::Failed => Finding::problem(Kind::JobFailed, trouble.message).advise(format!(
+            "the problem ends when a run completes; `shoal service logs {}` shows the output",
+            service.spec.name
+        )),
+        JobFault::Stuck => Finding::problem(Kind::JobStuck, trouble.message).advise(format!(
+            "`{}` stops it and begins another; --job-timeout limits each run",
+            trouble.command
+        )),
+    }
 }
 
 fn of_move(case: Case<'_>, volume: &Volume) -> Option<Finding> {

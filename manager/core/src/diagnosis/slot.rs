@@ -24,7 +24,7 @@ pub(super) fn findings(case: Case<'_>, slot: &[Arc<Task>]) -> Vec<Finding> {
             .filter(|task| task.desired_state != TaskState::Remove),
     );
     if case.service.spec.mode.is_job() {
-        tasks.retain(|task| case.service.job.is_current(task.spec_version));
+        tasks.retain(|task| case.service.job.counts(task));
         if tasks
             .iter()
             .any(|task| task.status.state == TaskState::Complete)

@@ -10,7 +10,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{BackupTrouble, Condition, DataTrouble, Health};
+use super::{BackupTrouble, Condition, DataTrouble, Health, JobTrouble};
 use crate::certificates;
 use crate::job::Progress;
 use crate::restart::is_gone;
@@ -78,8 +78,12 @@ impl<'a> ServiceHealth<'a> {
         let waits = waiting.filter_map(|task| DataTrouble::of_task(store, task));
         let trouble = DataTrouble::of_service(store, service).chain(waits).next();
         let unprotected = BackupTrouble::of_service(store, service).into_iter().next();
+        let health = match JobTrouble::of(store, service) {
+            Some(of_job) => of_job.health(),
+            None => rate(service, tasks, recent_failures, error.unwrap_or_default()),
+        };
         Self {
-            health: rate(service, tasks, recent_failures, error.unwrap_or_default())
+            health: health
                 .or_trouble(trouble.map(DataTrouble::health))
                 .or_trouble(of_certificates(store, service, now))
                 .or_trouble(unprotected.map(BackupTrouble::health)),
@@ -140,6 +144,7 @@ fn rate(service: &Service, tasks: TaskCounts, recent_failures: usize, error: &st
 
 fn of_job(job: &Service) -> Condition {
     match job.job.run().map(|run| run.state) {
+        _ if job.job.is_running() => Condition::Running,
         None => Condition::Scheduled,
         Some(RunState::Running) => Condition::Running,
         Some(RunState::Completed) => Condition::Completed,

@@ -1,7 +1,8 @@
-//! The tasks of one slot in the latest run.
+//! The tasks of one slot in the run for which it works.
 
 use std::sync::Arc;
 
+use shoal_proto::job::Run;
 use shoal_proto::object::{Node, NodeState, Service, Task};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
@@ -10,9 +11,9 @@ use crate::restart::{is_gone, should_restart};
 use crate::slot::{Eligible, is_runnable};
 use crate::store::Store;
 
-/// Returns whether the task counts for the latest run. Tasks that were discarded before their start do not.
+/// Returns whether the task counts for the run of its slot. Tasks that were discarded before their start do not.
 pub(super) fn is_attempt(service: &Service, task: &Task) -> bool {
-    service.job.is_current(task.spec_version) && task.desired_state != TaskState::Remove
+    service.job.counts(task) && task.desired_state != TaskState::Remove
 }
 
 fn is_on_node(task: &Task) -> bool {
@@ -34,7 +35,7 @@ pub(super) fn may_be_running(store: &Store, task: &Task) -> bool {
 /// Returns whether nodes may still enter the latest run of a global job. As in Swarm, a node that joins later runs
 /// the job, too. With a schedule, it waits for the next run.
 pub(super) fn takes_new_nodes(service: &Service) -> bool {
-    service.job.is_running() || !service.job.is_deferred
+    service.job.run().is_some_and(Run::is_running) || !service.job.is_deferred
 }
 
 /// Returns whether a global job can give the node a task. A suspect node gets it when it answers again.

@@ -1,15 +1,20 @@
 //! Begins and ends the runs of a job.
 
+use std::collections::BTreeSet;
+
 use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
 use shoal_proto::job::{Overlap, Run, RunState};
 use shoal_proto::object::Service;
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
 use super::Progress;
+use super::failure::note_result;
+use super::overlap::awaited_nodes;
 use crate::calendar::Calendar;
 
-/// Number of runs that a job remembers.
+/// Number of runs that a job remembers, unless more than these go on.
 const KEPT_RUNS: usize = 10;
 
 /// Completes a request that gives a job a spec; `old` is `None` for a new one. As in Swarm, each such request
@@ -63,14 +68,32 @@ pub(crate) fn run_now(
     Ok(service)
 }
 
+/// Begins a run in place of those that go on.
 pub(super) fn begin(service: &mut Service, scheduled_for: Option<Timestamp>, now: Timestamp) {
-    let runs = &mut service.job.runs;
-    if let Some(run) = runs.last_mut().filter(|run| run.state == RunState::Running) {
-        run.state = RunState::Replaced;
-        run.ended_at = now;
+    for run in service.job.runs.iter_mut().filter(|run| run.is_running()) {
+        end(run, RunState::Replaced, now);
     }
-    if runs.len() >= KEPT_RUNS {
-        runs.remove(0);
+    add(service, scheduled_for, BTreeSet::new(), now);
+}
+
+pub(super) fn end(run: &mut Run, state: RunState, now: Timestamp) {
+    run.state = state;
+    run.ended_at = now;
+    run.late_nodes.clear();
+}
+
+/// Begins a run beside those that go on.
+pub(super) fn add(
+    service: &mut Service,
+    scheduled_for: Option<Timestamp>,
+    skipping_nodes: BTreeSet<NodeId>,
+    now: Timestamp,
+) {
+    let runs = &mut service.job.runs;
+    while runs.len() >= KEPT_RUNS
+        && let Some(oldest) = runs.iter().position(|run| !run.is_running())
+    {
+        runs.remove(oldest);
     }
 
     service.spec_version += 1;
@@ -82,8 +105,10 @@ pub(super) fn begin(service: &mut Service, scheduled_for: Option<Timestamp>, now
         },
         scheduled_for,
         started_at: now,
+        skipped_nodes: skipping_nodes.len() as u64,
         ..Run::default()
     });
+    service.job.skipping_nodes = skipping_nodes;
 }
 
 /// Sets the state of the latest run. A node that joins or returns can make an ended run go on.
@@ -91,13 +116,15 @@ pub(super) fn note(service: &mut Service, progress: &Progress, now: Timestamp) {
     let total = progress.total();
     // A global job that fits no node has done nothing, so it must not count as completed.
     let lacks_nodes = total == 0 && service.spec.mode.is_global();
-    let Some(run) = service.job.runs.last_mut().filter(|_| !lacks_nodes) else {
+    let awaits_nodes = awaited_nodes(&service.job).next().is_some();
+    let latest = service.job.runs.last_mut();
+    let Some(run) = latest.filter(|run| !lacks_nodes && !run.is_timed_out) else {
         return;
     };
 
     let failed = progress.failed;
     let (state, ended_at, error) = match &progress.error {
-        _ if progress.completed + failed < total => {
+        _ if awaits_nodes || progress.completed + failed < total => {
             (RunState::Running, Timestamp::ZERO, String::new())
         }
         Some(error) => (
@@ -110,6 +137,10 @@ pub(super) fn note(service: &mut Service, progress: &Progress, now: Timestamp) {
     if run.state != state {
         run.state = state;
         run.ended_at = ended_at;
+        if run.is_running() {
+            run.resumed_at = now;
+        }
     }
     run.error = error;
+    note_result(&mut service.job.failure, run);
 }

@@ -5,12 +5,13 @@
 //! then stop the job for a year. So the store has the spans of the times that have come, and all other times fire.
 
 use shoal_proto::error::Failure;
-use shoal_proto::job::{Missed, Overlap, ScheduleStatus};
+use shoal_proto::job::{Missed, ScheduleStatus};
 use shoal_proto::object::Service;
 use shoal_proto::time::Timestamp;
 
-use super::run::begin;
+use super::overlap;
 use crate::calendar::Calendar;
+use crate::store::Store;
 
 /// A time counts as missed if no leader has seen it for this long. An election takes much less.
 const MISSED_AFTER_NANOS: i64 = 60 * 1_000_000_000;
@@ -18,28 +19,22 @@ const MISSED_AFTER_NANOS: i64 = 60 * 1_000_000_000;
 const SPANS: usize = 8;
 
 /// Begins the run that is due, if any. Returns the next time of the schedule.
-pub(super) fn advance(service: &mut Service, now: Timestamp) -> Result<Option<Timestamp>, Failure> {
+pub(super) fn advance(
+    store: &Store,
+    service: &mut Service,
+    now: Timestamp,
+) -> Result<Option<Timestamp>, Failure> {
     let Some(calendar) = Calendar::of(&service.spec.schedule)? else {
         return Ok(None);
     };
 
-    if !service.job.is_running()
-        && let Some(time) = service.job.schedule.queued.take()
-    {
-        begin(service, Some(time), now);
-    }
+    overlap::dequeue(store, service, now);
 
-    let rules = &service.spec.schedule;
-    let is_running = service.job.is_running();
     let status = &mut service.job.schedule;
-    let due = take_due(status, &calendar, rules.missed, now);
+    let due = take_due(status, &calendar, service.spec.schedule.missed, now);
     status.next_at = calendar.upcoming(now, &status.passed);
-    if due.is_some() {
-        match rules.overlap {
-            Overlap::Skip if is_running => status.skipped = due,
-            Overlap::Queue if is_running => status.queued = due,
-            _ => begin(service, due, now),
-        }
+    if let Some(time) = due {
+        overlap::fire(store, service, time, now);
     }
     Ok(service.job.schedule.next_at)
 }

@@ -1,7 +1,7 @@
 //! Validates the settings of jobs.
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{REBALANCE, SCHEDULE, UPDATE_CANARY};
+use shoal_proto::extension::{JOB_TIMEOUT, REBALANCE, SCHEDULE, UPDATE_CANARY};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
@@ -13,6 +13,10 @@ const MAX_COMPLETIONS: u64 = 10_000;
 pub(crate) fn validate(spec: &ServiceSpec) -> Result<(), Failure> {
     if spec.mode.is_job() {
         job(spec)
+    } else if spec.job_timeout.is_some() {
+        Err(Failure::invalid(format!(
+            "{JOB_TIMEOUT} needs a job: use the mode replicated-job or global-job"
+        )))
     } else if spec.schedule.is_default() {
         Ok(())
     } else {

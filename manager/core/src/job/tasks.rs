@@ -1,8 +1,9 @@
 //! Creates, starts and stops the tasks of a job.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
@@ -45,11 +46,17 @@ fn is_unstarted(task: &Task) -> bool {
         && (task.desired_state == TaskState::Ready || task.status.state < TaskState::Assigned)
 }
 
+/// Returns whether the run of the task's slot has a use for it.
+fn has_run(service: &Service, task: &Task) -> bool {
+    let run = service.job.run_of(task.slot());
+    service.job.counts(task) && run.is_some_and(|run| !run.is_timed_out)
+}
+
 fn stop_if_over(draft: &mut Draft<'_>, service: &Service, slot: &[Arc<Task>], task: &Task) {
     let store = &draft.store;
     let is_decided = decisive(store, service, slot)
         .is_some_and(|(outcome, other)| outcome >= Outcome::GivenUp && other.id != task.id);
-    let is_over = if !service.job.is_current(task.spec_version) {
+    let is_over = if !has_run(service, task) {
         true
     } else if task.status.state.is_terminal() {
         // A task that was rejected during its delay holds the slot. Otherwise attempts would follow without a pause.
@@ -80,7 +87,12 @@ fn is_needed(store: &Store, service: &Service, slot: &[Arc<Task>]) -> bool {
 /// Returns whether an unstarted task has the present spec, and a usable node or none yet.
 fn can_start(draft: &Draft<'_>, service: &Service, eligible: &Eligible, task: &Task) -> bool {
     let bound = task.slot().node().and_then(|id| draft.store.node(id));
-    task.spec_version == service.spec_version
+    // Each later run takes a version. If that discarded the retry of a late node, its delay might never pass.
+    let is_late = !service.job.is_current(task.spec_version);
+    let has_present_spec =
+        task.spec_version == service.spec_version || is_late && task.spec == service.spec.task;
+    has_run(service, task)
+        && has_present_spec
         && !is_lost(&draft.store, task, draft.now)
         && bound.is_none_or(|node| takes_part(eligible, node))
 }
@@ -102,13 +114,20 @@ fn release(draft: &mut Draft<'_>, slot: &[Arc<Task>], task: &Task) {
     draft.set_desired(task, TaskState::Running);
 }
 
-/// Gives tasks to as many open slots as may run at the same time, after the tasks of earlier runs have stopped.
+/// Gives tasks to as many open slots as may run at the same time. A replicated job waits until all tasks of earlier runs
+/// have stopped, and a node of a global job until its own have.
 pub(super) fn fill(draft: &mut Draft<'_>, service: &Service, progress: &Progress) {
+    if progress.open.is_empty() {
+        return;
+    }
+
     let store = &draft.store;
-    let is_in_the_way = |task: &Arc<Task>| {
-        !service.job.is_current(task.spec_version) && may_be_running(store, task)
-    };
-    if progress.open.is_empty() || store.tasks_of_service(service.id).any(is_in_the_way) {
+    let occupied: BTreeSet<Slot> = store
+        .tasks_of_service(service.id)
+        .filter(|task| !service.job.counts(task) && may_be_running(store, task))
+        .map(|task| task.slot())
+        .collect();
+    if !occupied.is_empty() && !service.spec.mode.is_global() {
         return;
     }
 
@@ -117,7 +136,11 @@ pub(super) fn fill(draft: &mut Draft<'_>, service: &Service, progress: &Progress
         ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent.max(1),
         _ => u64::MAX,
     };
-    for (_, slot) in (progress.active..limit).zip(&progress.open) {
+    let free = progress
+        .open
+        .iter()
+        .filter(|slot| !occupied.contains(*slot));
+    for (_, slot) in (progress.active..limit).zip(free) {
         create(
             draft,
             service,

@@ -1,6 +1,8 @@
 //! Jobs: completions, failures, lost nodes and history.
 
+mod late_nodes;
 mod schedule;
+mod troubles;
 
 use std::collections::BTreeSet;
 
@@ -15,6 +17,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
+use crate::health::{JobFault, JobTrouble};
 use crate::job::Progress;
 use crate::testing::{Fate, World, image, replicated, with_task};
 
@@ -86,6 +89,23 @@ fn run_again(world: &mut World, id: ServiceId, replace: bool) -> Result<(), Fail
     world.request(ControlRequest::RunJob { id, replace })?;
     world.run();
     Ok(())
+}
+
+fn trouble(world: &World, id: ServiceId) -> Option<JobTrouble> {
+    JobTrouble::of(&world.store, &world.service(id))
+}
+
+fn fault(world: &World, id: ServiceId) -> Option<JobFault> {
+    trouble(world, id).map(|trouble| trouble.fault)
+}
+
+#[track_caller]
+fn assert_trouble(world: &World, id: ServiceId, expected: JobFault, words: &str) {
+    let found = trouble(world, id).expect("a trouble");
+    assert!(
+        found.fault == expected && found.message.contains(words),
+        "{found:?}"
+    );
 }
 
 fn refusal(world: &mut World, spec: ServiceSpec) -> String {

@@ -1,9 +1,10 @@
 //! Takes the row of every setting through every level.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Below, Extended, Extension, OldLabel};
+use shoal_proto::extension::{Below, Extended, Extension, NODE_REMOVE_AFTER, OldLabel};
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
@@ -122,5 +123,21 @@ fn every_setting_is_treated_as_its_row_says_at_every_level() {
     for level in FIRST_LEVEL..=LEVEL {
         ServiceSpec::extensions().for_each(|row| take_through(row, level));
         ClusterSpec::extensions().for_each(|row| take_through(row, level));
+    }
+}
+
+#[test]
+fn days_are_refused_while_a_manager_may_not_know_them() {
+    for (text, level, is_valid) in [("30d", 4, true), ("30d", 3, false), ("720h", 3, true)] {
+        let spec = ClusterSpec::labelled([(NODE_REMOVE_AFTER.into(), text.into())].into());
+        let spec = spec.with_extensions().unwrap();
+        assert_eq!(spec.node_remove_after, Some(Duration::from_hours(720)));
+
+        let world = World::with_level(0, level);
+        assert_eq!(
+            spec.check(&world.store).is_ok(),
+            is_valid,
+            "{text} at {level}"
+        );
     }
 }

@@ -88,7 +88,7 @@ impl Freshness {
 /// wait for an update until enough such tasks run.
 pub fn is_up_to_date(store: &Store, task: &Task, service: &Arc<Service>) -> bool {
     if service.spec.mode.is_job() {
-        return service.job.is_current(task.spec_version);
+        return service.job.counts(task);
     }
     !Freshness::new(service).is_dirty(store, task)
 }

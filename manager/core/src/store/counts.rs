@@ -66,12 +66,19 @@ pub(super) struct Counts {
     /// Nodes that have running tasks, but are down, disconnected or removed.
     stranded: OrdSet<NodeId>,
     notable: OrdSet<(ServiceId, TaskId)>,
+    hindered: OrdSet<(ServiceId, TaskId)>,
 }
 
 fn is_notable(task: &Task) -> bool {
     !task.status.error.is_empty()
         || task.status.state == TaskState::Complete
         || task.restart.attempts > 0
+}
+
+fn is_hindered(task: &Task) -> bool {
+    !task.status.error.is_empty()
+        && task.status.state < TaskState::Running
+        && task.desired_state <= TaskState::Running
 }
 
 impl Counts {
@@ -105,6 +112,12 @@ impl Counts {
         }
         if let Some(task) = after.filter(|task| is_notable(task)) {
             self.notable.insert((task.service_id, task.id));
+        }
+        if let Some(task) = before.filter(|task| is_hindered(task)) {
+            self.hindered.remove(&(task.service_id, task.id));
+        }
+        if let Some(task) = after.filter(|task| is_hindered(task)) {
+            self.hindered.insert((task.service_id, task.id));
         }
     }
 
@@ -190,6 +203,13 @@ impl Store {
         let ids = self.index.counts.notable.range(range);
         ids.filter_map(|(_, task)| self.tasks.get(task))
     }
+
+    /// The tasks of a service that should run, but that an error keeps from getting a node or from starting.
+    pub(crate) fn hindered_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        let range = (service, TaskId::from_bits(0))..=(service, TaskId::from_bits(u128::MAX));
+        let ids = self.index.counts.hindered.range(range);
+        ids.filter_map(|(_, task)| self.tasks.get(task))
+    }
 }
 
 /// Compares the numbers with those from reading all tasks.
@@ -213,5 +233,8 @@ pub(super) fn check(store: &Store) {
             .filter_map(|task| task.slot().node())
             .collect();
         assert_eq!(store.wanted_nodes(id), nodes.len() as u64);
+
+        let hindered = store.tasks_of_service(id).filter(|task| is_hindered(task));
+        assert_eq!(store.hindered_tasks(id).count(), hindered.count());
     }
 }

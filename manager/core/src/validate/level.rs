@@ -2,11 +2,12 @@
 //! leader, because an older leader would drop these parts.
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Below, Extended};
+use shoal_proto::extension::{Below, Extended, SCHEDULE};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, LogDriver, ServiceSpec, VolumeAffinity};
 
+use crate::calendar;
 use crate::store::Store;
 
 /// `own` is `None` for a new service.
@@ -19,6 +20,14 @@ pub fn service_level(
         return Err(Failure::invalid(
             "jobs and schedules are available only after all managers are upgraded",
         ));
+    }
+    if let Some(cron) = &spec.schedule.cron
+        && calendar::is_newer(cron)
+    {
+        store.require(
+            Feature::Problems,
+            &format!("the form {cron:?} of {SCHEDULE}"),
+        )?;
     }
     if spec.volume_affinity == Some(VolumeAffinity::Follow) {
         store.require(Feature::Volumes, "the volume affinity follow")?;
@@ -70,6 +79,14 @@ fn settings<S: Extended>(spec: &S, stored: &[Option<&S>], store: &Store) -> Resu
             }
             Below::Works | Below::Waits(_) | Below::Warns(_) => {}
         }
+    }
+
+    // Clients send the labels back, so an older manager would refuse each later update.
+    for row in S::extensions().filter(|row| row.has_days(spec)) {
+        store.require(
+            Feature::Problems,
+            &format!("{} in days or weeks", row.label),
+        )?;
     }
     Ok(())
 }

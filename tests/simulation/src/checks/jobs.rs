@@ -1,6 +1,6 @@
 //! No completed slot of a job runs again, no job runs too many tasks at once, and no time fires twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Store;
@@ -89,7 +89,24 @@ impl Jobs {
     }
 }
 
+/// Checks that no node has two tasks of a global job that it may run, whichever runs they belong to.
+fn check_nodes(store: &Store, service: &Service) -> Result<(), Violation> {
+    let mut occupied = BTreeSet::new();
+    for task in store.tasks_of_service(service.id) {
+        let may_run = matches!(task.desired_state, TaskState::Running | TaskState::Shutdown)
+            && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state);
+        if may_run && !occupied.insert(task.slot()) {
+            let text = format!("runs {} beside another task on its node", task.name());
+            return Err(violation(service, &text));
+        }
+    }
+    Ok(())
+}
+
 fn check_concurrency(store: &Store, service: &Service) -> Result<(), Violation> {
+    if service.spec.mode == ServiceMode::GlobalJob && !service.pending_delete {
+        return check_nodes(store, service);
+    }
     let ServiceMode::ReplicatedJob { max_concurrent, .. } = service.spec.mode else {
         return Ok(());
     };

@@ -1,12 +1,14 @@
 //! Requests that create and run jobs. The requests for all services also update, roll back and remove them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::job::{Missed, Overlap, Schedule};
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{RestartPolicy, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -55,20 +57,24 @@ fn job(name: String, store: &Store, random: &mut StdRng) -> ServiceSpec {
             overlap: [Overlap::Skip, Overlap::Queue, Overlap::Replace][random.random_range(0..3)],
             missed: [Missed::Run, Missed::Skip][random.random_range(0..2)],
         };
+        // Longer than the period, so that nodes of global jobs are late before their runs time out.
+        let has_timeout = spec.name.ends_with('1') && store.allows(Feature::Problems);
+        spec.job_timeout = has_timeout.then_some(Duration::from_secs(25));
     }
     spec
 }
 
 /// Returns the next request that a job needs to come to an end; `None` if it ends by itself.
 pub(super) fn pacify(store: &Store, job: &Service) -> Option<ControlRequest> {
-    let wanted = store.tasks_of_service(job.id).filter(|task| {
-        task.desired_state <= TaskState::Running && job.job.is_current(task.spec_version)
-    });
+    let wanted = store
+        .tasks_of_service(job.id)
+        .filter(|task| task.desired_state <= TaskState::Running && job.job.counts(task));
     let mut specs = wanted.map(|task| &task.spec).chain([&job.spec.task]);
     let is_endless = specs.any(|spec| Fate::of(&spec.container.image) != Fate::Completes);
     (is_endless || job.job.is_deferred).then(|| {
         update(job, |spec| {
             spec.schedule = Schedule::default();
+            spec.job_timeout = None;
             set_image(spec, IMAGE);
         })
     })

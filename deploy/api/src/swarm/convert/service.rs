@@ -239,6 +239,7 @@ pub(crate) fn job_status(job: &JobStatus) -> model::JobStatus {
         last_skipped: job.schedule.skipped.and_then(when),
         deferred: job.is_deferred,
         runs: job.runs.iter().map(job_run).collect(),
+        trouble: None,
     }
 }
 
@@ -246,6 +247,7 @@ fn job_run(run: &Run) -> model::JobRun {
     model::JobRun {
         iteration: run.iteration,
         state: run.state,
+        skipped_nodes: run.skipped_nodes,
         scheduled_for: run.scheduled_for.and_then(when),
         started_at: run.started_at.to_string(),
         ended_at: when(run.ended_at),

@@ -10,7 +10,7 @@ const HOUR: i64 = 3_600;
 const MIDNIGHT: i64 = 12 * 24 * HOUR;
 
 /// Creates an hourly job just after midnight.
-fn hourly(mut spec: ServiceSpec) -> (World, ServiceId) {
+pub(super) fn hourly(mut spec: ServiceSpec) -> (World, ServiceId) {
     let mut world = World::new(1);
     at(&mut world, 0, 1);
     spec.schedule.cron = Some("0 * * * *".into());
@@ -20,7 +20,7 @@ fn hourly(mut spec: ServiceSpec) -> (World, ServiceId) {
 }
 
 /// Sets the clock. The leader checks everything if it has gone back.
-fn at(world: &mut World, hour: i64, second: i64) {
+pub(super) fn at(world: &mut World, hour: i64, second: i64) {
     let now = Timestamp::from_seconds(MIDNIGHT + hour * HOUR + second);
     if now < world.now {
         world.planner.reset();
@@ -166,6 +166,35 @@ fn new_constraints_and_the_end_of_a_schedule_leave_a_run_as_it_is() {
 }
 
 #[test]
+fn a_period_keeps_its_times_over_changes_of_the_leader() {
+    let (mut world, id) = hourly(job(0, 0));
+    world.update(id, |spec| spec.schedule.cron = Some("@every 2h".into()));
+    for hour in 1..=6 {
+        world.fail_over();
+        at(&mut world, hour, 0);
+    }
+    assert_eq!(fired(&world, id), [2, 4, 6]);
+}
+
+#[test]
+fn newer_forms_are_refused_while_a_manager_may_not_know_them() {
+    let scheduled = |cron: &str| {
+        let mut spec = job(1, 1);
+        spec.schedule.cron = Some(cron.into());
+        spec
+    };
+    let mut older = World::with_level(1, 3);
+    for cron in ["@every 1h", "0/15 * * * *", "0 3 * * Sunday"] {
+        assert!(
+            refusal(&mut older, scheduled(cron)).contains("level 4"),
+            "{cron}"
+        );
+        World::new(1).create(scheduled(cron));
+    }
+    older.create(scheduled("*/15 3 * * sun"));
+}
+
+#[test]
 fn bad_schedules_are_refused_by_name() {
     let mut world = World::new(1);
     let mut refuse = |mut spec: ServiceSpec, cron: &str, zone: &str| {
@@ -180,6 +209,12 @@ fn bad_schedules_are_refused_by_name() {
         "*/0 * * * *",
         "0 0 30 2 *",
         "@reboot",
+        "@every",
+        "@every 0s",
+        "@every -1h",
+        "@every 1.5s",
+        "0/0 * * * *",
+        "0 3 * * Mondays",
         "ä * * * ß",
         "0 0 0 1 1 * 2020",
     ] {

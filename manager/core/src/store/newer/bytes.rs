@@ -15,8 +15,9 @@ use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
 use shoal_proto::extension::Extended;
 use shoal_proto::host_network::{HostNetwork, PathFault};
+use shoal_proto::id::NodeId;
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
-use shoal_proto::job::Run;
+use shoal_proto::job::{JobFailure, JobStatus, Run};
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
@@ -121,7 +122,8 @@ fn service() -> Object {
     service.spec.lists_starting_tasks = true;
     service.spec.stop_delay_ms = std::num::NonZeroU32::new(1);
     service.spec.schedule.cron = Some("@daily".into());
-    service.job.runs.push(Run::default());
+    service.spec.job_timeout = Some(Duration::from_secs(1));
+    service.job = job_status();
     service.spec.canaries = Some(1);
     service.spec.backup = BackupSpec {
         target: Some("shelf".into()),
@@ -159,6 +161,23 @@ fn service() -> Object {
         ..UpdateStatus::default()
     });
     service.into()
+}
+
+fn job_status() -> JobStatus {
+    let run = Run {
+        resumed_at: Timestamp(1),
+        is_timed_out: true,
+        overlapped_times: 1,
+        late_nodes: [NodeId::from_bits(1)].into(),
+        skipped_nodes: 1,
+        ..Run::default()
+    };
+    JobStatus {
+        runs: vec![run],
+        skipping_nodes: [NodeId::from_bits(1)].into(),
+        failure: Some(JobFailure::default()),
+        ..JobStatus::default()
+    }
 }
 
 fn task() -> Object {

@@ -191,9 +191,7 @@ impl Restrict for Service {
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
         }
-        if !Feature::Jobs.is_in(level) {
-            self.job = JobStatus::default();
-        }
+        self.job.restrict(level);
         if !Feature::Listening.is_in(level) {
             self.listens = false;
         }
@@ -205,6 +203,25 @@ impl Restrict for Service {
             self.revision = None;
             self.history.clear();
             self.rebalance = None;
+        }
+    }
+}
+
+impl Restrict for JobStatus {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Jobs.is_in(level) {
+            *self = Self::default();
+        }
+        if !Feature::Problems.is_in(level) {
+            self.skipping_nodes.clear();
+            self.failure = None;
+            for run in &mut self.runs {
+                run.resumed_at = Timestamp::ZERO;
+                run.is_timed_out = false;
+                run.overlapped_times = 0;
+                run.late_nodes.clear();
+                run.skipped_nodes = 0;
+            }
         }
     }
 }
