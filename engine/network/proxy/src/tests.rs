@@ -176,9 +176,18 @@ async fn rest(mut stream: TcpStream) -> String {
 
 /// Moves the clock. It is not left paused, because it would then jump whenever a socket is awaited.
 async fn skip(time: Duration) {
+    /// The caller may drop this future while the clock is paused.
+    struct Pause;
+
+    impl Drop for Pause {
+        fn drop(&mut self) {
+            tokio::time::resume();
+        }
+    }
+
     tokio::time::pause();
+    let _pause = Pause;
     tokio::time::advance(time).await;
-    tokio::time::resume();
 }
 
 /// Moves the clock in steps until the future is ready, and fails after twice the time `limit`.
