@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use shoal_kit::reason::describe;
 use shoal_manager_core::change::ObjectKey;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
+use shoal_manager_core::revision;
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -47,6 +48,9 @@ const NOT_LEADER: &str = "this manager is not the leader";
 pub(crate) struct Forwarded {
     pub(crate) id: [u8; 16],
     pub(crate) request: Arc<ControlRequest>,
+    /// The author of the revisions that the request makes; empty if it has none. Older leaders skip the field.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) author: String,
 }
 
 /// Result of one attempt to execute a request.
@@ -124,16 +128,26 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
 }
 
 impl Inner {
-    /// Executes a request, on this manager or on the current leader.
-    pub(crate) async fn control(
+    /// Executes a request that has no author.
+    pub(crate) fn control(
         &self,
         request: impl Into<Arc<ControlRequest>>,
+    ) -> impl Future<Output = Result<ControlResponse, Failure>> {
+        self.control_as(String::new(), request.into())
+    }
+
+    /// Executes a request, on this manager or on the current leader.
+    pub(crate) async fn control_as(
+        &self,
+        author: String,
+        request: Arc<ControlRequest>,
     ) -> Result<ControlResponse, Failure> {
         let mut id = [0; 16];
         self.options.entropy.fill(&mut id);
         let forwarded = Forwarded {
             id,
-            request: request.into(),
+            request,
+            author,
         };
         let mut encoded = None;
         let mut reason = String::new();
@@ -293,6 +307,7 @@ impl Inner {
             }
 
             retire_tokens(&state.store, &mut changes);
+            revision::attribute(&state.store, &mut changes, &forwarded.author, context.now);
 
             // Reports can be repeated safely, and there are too many of them to remember their ids.
             let remembered = !matches!(*forwarded.request, ControlRequest::Report(_));

@@ -86,6 +86,15 @@ impl ManagerHandle {
         self.inner.control(request).await
     }
 
+    /// Executes a request as [`Self::control`] does, and names `author` in the revisions that it makes.
+    pub async fn control_as(
+        &self,
+        author: String,
+        request: ControlRequest,
+    ) -> Result<ControlResponse, Failure> {
+        self.inner.control_as(author, Arc::new(request)).await
+    }
+
     /// Follows the changes of the store after `from_version`. If the change log does not reach back
     /// to this version, the first result is [`Watched::Resync`](crate::Watched::Resync).
     pub fn watch(&self, from_version: u64) -> Watch {

@@ -146,6 +146,9 @@ pub struct Revision {
     /// Counts from 1.
     pub number: u64,
     pub created_at: Timestamp,
+    /// The caller's name as in the audit; empty if it is unknown.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub author: String,
     /// For the current revision, this is the state at the last request. The update status may be newer.
     pub outcome: Outcome,
     /// Reason of a failure, as text for users.

@@ -60,6 +60,9 @@ pub struct StackRevision {
     /// Counts from 1.
     pub number: u64,
     pub created_at: Timestamp,
+    /// The caller of the last deployment, named as in the audit; empty if it is unknown.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub author: String,
     /// Time when the images were chosen. A rollback keeps it, so that old images do not hide later builds.
     pub images_since: Timestamp,
     pub spec: Arc<StackSpec>,

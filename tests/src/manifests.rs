@@ -368,7 +368,10 @@ fn names(code: &str, name: &str) -> bool {
 #[test]
 fn only_admission_sends_requests_to_the_leader() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
-    let calls = |path| code_below(&deploy.join(path)).matches(".control(").count();
+    let calls = |path| {
+        let code = code_below(&deploy.join(path));
+        code.matches(".control(").count() + code.matches(".control_as(").count()
+    };
 
     assert_eq!(calls("operations/src/admission.rs"), 1);
     assert_eq!(["operations/src", "api/src", "src"].map(calls), [1, 0, 0]);

@@ -300,6 +300,7 @@ fn object_routes() -> Vec<Route> {
         route!(GET "/services/{id}", Read => services::inspect),
         route!(DELETE "/services/{id}", ChangeService => services::remove),
         route!(POST "/services/{id}/update", ChangeService => services::update),
+        route!(POST "/shoal/v1/services/{id}/restart", ChangeService => services::restart),
         route!(POST "/shoal/v1/services/{id}/run", ChangeService => jobs::run),
         route!(POST "/shoal/v1/services/{id}/pause", ChangeService => rollouts::pause),
         route!(POST "/shoal/v1/services/{id}/resume", ChangeService => rollouts::resume),

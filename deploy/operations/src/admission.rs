@@ -199,7 +199,8 @@ impl Admitted<'_> {
 
         // A registry can delay its answer, and the objects may have changed since the first check.
         check_change(self.caller, &self.manager.local(), &mut self.request)?;
-        let mut response = self.manager.control(self.request).await?;
+        let author = self.caller.name();
+        let mut response = self.manager.control_as(author, self.request).await?;
         if let ControlResponse::Service(_, warnings) | ControlResponse::Stack { warnings, .. } =
             &mut response
         {

@@ -1,5 +1,6 @@
 //! Gives a service another spec, by an update or a rollback, and keeps the history of its specs.
 
+mod author;
 mod bounds;
 mod history;
 mod proven;
@@ -17,6 +18,8 @@ use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished, wante
 use crate::slot::Source;
 use crate::store::Store;
 use crate::{job, validate};
+pub use author::attribute;
+pub(crate) use author::attribute_service;
 pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};
 pub(crate) use history::{is_same, with_comparison};
@@ -230,6 +233,9 @@ pub(crate) fn roll_back(
     }
     updated.update_status = Some(status);
     history::record(store, service, left, &mut updated, now);
+    if matches!(rollback, Rollback::AfterFailure(_)) {
+        attribute_service(store, &mut updated, author::MANAGERS, now);
+    }
     Ok(finish(store, service, updated, now))
 }
 

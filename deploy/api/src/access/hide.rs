@@ -13,7 +13,10 @@ const HIDDEN: &str = "<hidden>";
 
 /// Returns whether the caller may see all values of the object with these labels.
 fn sees_values(caller: &Caller, labels: Option<&Labels>) -> bool {
-    let stack = labels.and_then(stack_of);
+    sees_values_in(caller, labels.and_then(stack_of))
+}
+
+fn sees_values_in(caller: &Caller, stack: Option<&str>) -> bool {
     caller
         .limits()
         .is_none_or(|user| stack.is_some_and(|stack| deploys(user, stack)))
@@ -45,6 +48,12 @@ pub(crate) fn service(caller: &Caller, spec: &mut ServiceSpec) {
     if !sees_values(caller, Some(labels)) {
         task_spec(task_template);
     }
+}
+
+/// Returns the author of a revision as the caller may see it. Viewers know neither the users nor the audit.
+pub(crate) fn author(caller: &Caller, stack: Option<&str>, name: &str) -> String {
+    let is_shown = name.is_empty() || sees_values_in(caller, stack);
+    String::from(if is_shown { name } else { HIDDEN })
 }
 
 pub(crate) fn task(caller: &Caller, store: &Store, service: ServiceId, spec: &mut TaskSpec) {
@@ -185,6 +194,14 @@ mod tests {
             hide(&caller, &mut spec);
             json!(spec).to_string().matches("hunter2").count()
         })
+    }
+
+    #[test]
+    fn only_admins_and_the_own_deployer_see_authors() {
+        let shown = |stack, name| callers().map(|caller| author(&caller, stack, name));
+        assert_eq!(shown(Some("shop"), "ann"), [HIDDEN, "ann", "ann"]);
+        assert_eq!(shown(None, "ann"), [HIDDEN, HIDDEN, "ann"]);
+        assert_eq!(shown(None, ""), ["", "", ""]);
     }
 
     #[test]

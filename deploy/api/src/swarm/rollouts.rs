@@ -6,6 +6,7 @@ use http::StatusCode;
 use shoal_manager_core::control::check_rollouts;
 use shoal_manager_core::drain::{Step, awaited_volumes, progress};
 use shoal_manager_core::revision;
+use shoal_operations::rights::ownership::stack_of;
 use shoal_operations::volumes::drain::is_stuck;
 use shoal_operations::volumes::{Measurements, Sizes};
 use shoal_proto::control::ControlRequest;
@@ -80,9 +81,11 @@ pub(crate) async fn rebalance_status(context: Arc<Context>, request: Request) ->
 pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
     let cluster = open(&context).await?;
     let service = find::service(&cluster, request.id())?;
+    let stack = stack_of(&service.spec.labels);
     let shown = |record: &Revision, spec: &ServiceSpec| model::Revision {
         number: record.number,
         created_at: record.created_at.to_string(),
+        author: hide::author(&request.caller, stack, &record.author),
         outcome: record.outcome.as_str().to_owned(),
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),

@@ -287,6 +287,25 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     }
 }
 
+/// `POST /shoal/v1/services/{id}/restart` makes a forced update, for clients that cannot send the spec back unchanged.
+pub(crate) async fn restart(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let service = find::service(&cluster, request.id())?;
+    let mut spec = Box::new(service.spec.clone());
+    let task = Arc::make_mut(&mut spec.task);
+    task.force_update = task.force_update.wrapping_add(1);
+
+    let change = ControlRequest::UpdateService {
+        id: service.id,
+        version: service.meta.version,
+        spec,
+    };
+    match cluster.submit(&request.caller, change).await? {
+        ControlResponse::Service(_, warnings) => json(&serde_json::json!({ "Warnings": warnings })),
+        other => Err(unexpected(&other)),
+    }
+}
+
 /// Returns whether tasks of a service have to be replaced, and the leader has not begun that update yet.
 fn awaits_update(store: &Store, service: &Arc<Service>) -> bool {
     service.update_status.is_none()

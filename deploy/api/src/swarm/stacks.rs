@@ -114,7 +114,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
     let name = request.id();
     let has_services = cluster.stack_services(name).next().is_some();
     match cluster.stack_by_name(name) {
-        Some(stack) => json(&status::history(stack)),
+        Some(stack) => json(&status::history(&request.caller, stack)),
         None if has_services => Err(ApiError::not_found(format!(
             "stack {name} has no revisions until 'shoal stack deploy' takes it over"
         ))),

@@ -46,6 +46,8 @@ pub struct RebalanceStatus {
 pub struct Revision {
     pub number: u64,
     pub created_at: String,
+    /// The caller's name as in the audit; empty if it is unknown.
+    pub author: String,
     pub outcome: String,
     /// Reason of a failure.
     pub message: String,

@@ -222,6 +222,8 @@ pub enum StackPhase {
 pub struct StackRevision {
     pub number: u64,
     pub created_at: String,
+    /// The caller of the last deployment, named as in the audit; empty if it is unknown.
+    pub author: String,
     pub state: StackState,
     /// Cause of a failure.
     pub message: String,

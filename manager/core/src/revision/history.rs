@@ -183,6 +183,7 @@ pub(super) fn record(
     new.revision = Some(Revision {
         number: left.number + 1,
         created_at: now,
+        author: String::new(),
         comparison: None,
         ..inherited
     });

@@ -131,10 +131,13 @@ fn create(
     ids: &mut dyn IdSource,
 ) -> Result<Difference, Failure> {
     validate::service(spec, store)?;
-    let service = Arc::new(Service {
+    let mut created = Service {
         image_since: stack.revision.images_since.min(now),
         ..revision::first(store, ServiceId::generate(ids), spec.clone(), now)
-    });
+    };
+    revision::attribute_service(store, &mut created, &stack.revision.author, now);
+
+    let service = Arc::new(created);
     Ok(Difference {
         action: Action::Create,
         changes: vec![Change::create(Arc::clone(&service))],
@@ -165,6 +168,7 @@ fn update(
 
     validate::service_update(present, &spec, store)?;
     let mut updated = with_spec(store, stack, present, spec, now)?;
+    revision::attribute_service(store, &mut updated, &stack.revision.author, now);
     if updated.spec.task.container.image != present.spec.task.container.image {
         updated.image_since = stack.revision.images_since.min(now);
     }

@@ -12,6 +12,7 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::stack::{Stack, StackSpec, StackState, StepPhase};
 use shoal_proto::time::Timestamp;
 
+use crate::access::{Caller, hide};
 use crate::swarm::model::{self, StackPhase, StackProgress};
 
 /// Returns `None` if the stack has neither a revision nor a service, and its last tasks have stopped.
@@ -89,7 +90,7 @@ fn unmanaged(store: &Store, service: &Service) -> StackProgress {
     }
 }
 
-pub(super) fn history(stack: &Stack) -> Vec<model::StackRevision> {
+pub(super) fn history(caller: &Caller, stack: &Stack) -> Vec<model::StackRevision> {
     let nothing = StackSpec::default();
     let mut before = &nothing;
     let mut all = Vec::new();
@@ -97,6 +98,7 @@ pub(super) fn history(stack: &Stack) -> Vec<model::StackRevision> {
         all.push(model::StackRevision {
             number: revision.number,
             created_at: revision.created_at.to_string(),
+            author: hide::author(caller, Some(stack.name.as_str()), &revision.author),
             state: state(revision.state),
             message: revision.message.clone(),
             rollback_to: revision.rollback_to,

@@ -142,6 +142,7 @@ fn service() -> Object {
     };
     service.spec.rebalances = true;
     service.revision = Some(Revision {
+        author: "ann".into(),
         comparison: Some(Default::default()),
         ..Revision::default()
     });
@@ -236,6 +237,7 @@ fn stack() -> Object {
     Arc::make_mut(&mut stack.revision.spec)
         .services
         .insert("web".into(), service);
+    stack.revision.author = "ann".into();
     stack.steps.insert("web".into(), Step::default());
     stack.into()
 }

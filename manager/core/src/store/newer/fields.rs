@@ -11,6 +11,7 @@ use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
 };
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
+use shoal_proto::stack::Stack;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::MountSet;
 
@@ -65,9 +66,7 @@ impl Restrict for Object {
             | Self::Volume(_)
             | Self::Protection(_)
             | Self::Certificate(_) => {}
-            Self::Stack(stack) => {
-                super::specs_of(Arc::make_mut(stack)).for_each(|spec| spec.restrict(level))
-            }
+            Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
@@ -188,6 +187,15 @@ impl Restrict for Service {
                 revision.comparison = None;
             }
         }
+        if !Feature::Problems.is_in(level) {
+            let former = self
+                .history
+                .iter_mut()
+                .map(|one| &mut Arc::make_mut(one).revision);
+            for revision in former.chain(&mut self.revision) {
+                revision.author.clear();
+            }
+        }
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
         }
@@ -221,6 +229,17 @@ impl Restrict for JobStatus {
                 run.overlapped_times = 0;
                 run.late_nodes.clear();
                 run.skipped_nodes = 0;
+            }
+        }
+    }
+}
+
+impl Restrict for Stack {
+    fn restrict(&mut self, level: u32) {
+        super::specs_of(self).for_each(|spec| spec.restrict(level));
+        if !Feature::Problems.is_in(level) {
+            for revision in self.history.iter_mut().chain([&mut self.revision]) {
+                revision.author.clear();
             }
         }
     }
