@@ -113,6 +113,8 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
             | ObjectKey::Tag(_)
             | ObjectKey::KeptImage(_)
             | ObjectKey::Protection(_)
+            | ObjectKey::ProblemRecord(_)
+            | ObjectKey::Receiver(_)
             | ObjectKey::Certificate(_)
             | ObjectKey::Stack(_)
             | ObjectKey::Volume(_),

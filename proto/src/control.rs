@@ -17,6 +17,8 @@ use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
     TaskStatus, TokenSpec, User, UserCa,
 };
+use crate::problem::ProblemRequest;
+use crate::receiver::ReceiverRequest;
 use crate::rollout::{Comparison, Steering, Verdict};
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
@@ -190,6 +192,8 @@ pub enum ControlRequest {
         id: ServiceId,
         step: Step,
     },
+    Problems(ProblemRequest),
+    Receivers(ReceiverRequest),
     /// The report of a node about its volumes. Not part of the user API.
     ReportVolumes {
         node: NodeId,

@@ -267,6 +267,10 @@ ids! {
     ProtectionId,
     /// Id of the certificate of a routed host. It follows from the host.
     CertificateId,
+    /// Id of the record of a problem. It follows from the kind and the object.
+    ProblemId,
+    /// Id of a receiver of problems. It follows from the name.
+    ReceiverId,
 }
 
 /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
@@ -299,6 +303,18 @@ impl ProtectionId {
 impl CertificateId {
     pub fn of(host: &str) -> Self {
         Self(hash(host))
+    }
+}
+
+impl ProblemId {
+    pub fn of(key: &str) -> Self {
+        Self(hash(key))
+    }
+}
+
+impl ReceiverId {
+    pub fn of(name: &str) -> Self {
+        Self(hash(name))
     }
 }
 

@@ -31,6 +31,8 @@ pub mod object;
 pub mod packed;
 pub mod parts;
 pub mod platform;
+pub mod problem;
+pub mod receiver;
 pub mod requests;
 pub mod rollout;
 pub mod route;

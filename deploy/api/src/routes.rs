@@ -8,8 +8,8 @@ use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    backups, cluster, http_routes, jobs, join_tokens, logs, managers, nodes, payloads, rollouts,
-    services, stacks, summary, tasks, users, volumes as cluster_volumes, why,
+    backups, cluster, http_routes, jobs, join_tokens, logs, managers, nodes, payloads, problems,
+    rollouts, services, stacks, summary, tasks, users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -50,6 +50,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(task_routes());
     routes.extend(stack_routes());
     routes.extend(proxy_routes());
+    routes.extend(problem_routes());
     routes.extend(cluster_volume_routes());
     routes.extend(backup_routes());
     routes.extend(advisory_routes());
@@ -77,6 +78,17 @@ fn proxy_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/routes", Read => http_routes::list),
         route!(GET "/shoal/v1/routes/ca", Read => http_routes::local_authority),
         route!(POST "/shoal/v1/routes/{host}/retry", RetryCertificate => http_routes::retry),
+    ]
+}
+
+fn problem_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/problems", Read => problems::list),
+        route!(POST "/shoal/v1/problems/mute", Admin => problems::mute),
+        route!(GET "/shoal/v1/receivers", AdminRead => problems::list_receivers),
+        route!(POST "/shoal/v1/receivers/{name}", Admin => problems::add_receiver),
+        route!(DELETE "/shoal/v1/receivers/{name}", Admin => problems::remove_receiver),
+        route!(POST "/shoal/v1/receivers/{name}/test", Admin => problems::test_receiver),
     ]
 }
 

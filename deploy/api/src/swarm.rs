@@ -15,6 +15,7 @@ pub(crate) mod managers;
 pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod payloads;
+pub(crate) mod problems;
 pub(crate) mod rollouts;
 pub(crate) mod services;
 pub(crate) mod stacks;

@@ -180,7 +180,13 @@ fn count(groups: &[&[Finding]], severity: Severity) -> String {
 fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
     let mut entries: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for one in group {
-        let key = (&one.object.kind, &one.detail, &one.cure, &one.file_cure);
+        let key = (
+            &one.object.kind,
+            &one.detail,
+            &one.cure,
+            &one.file_cure,
+            one.restarts_tasks,
+        );
         entries.entry(key).or_default().push(&one.object.name);
     }
 
@@ -194,7 +200,7 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
         "{}: {message} [{check}]",
         capitalized(severity.as_str())
     )];
-    for ((kind, detail, cure, file_cure), names) in entries.iter().take(most) {
+    for ((kind, detail, cure, file_cure, restarts_tasks), names) in entries.iter().take(most) {
         let shown = names.iter().take(most).map(ToString::to_string);
         let objects = format!("{kind} {}", some_of(shown, names.len() as u64));
         let colon = if detail.is_empty() { "" } else { ": " };
@@ -202,6 +208,7 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
             "  {}{colon}{detail}",
             objects.trim_end_matches(' ')
         ));
+        lines.extend(restarts_tasks.then(|| "    # this restarts tasks".to_owned()));
         if let Some(piece) = file_cure {
             lines.push("    # in the stack's file; then deploy it again".to_owned());
             lines.extend(piece.lines().map(|line| format!("    {line}")));
@@ -238,6 +245,7 @@ mod tests {
             detail: detail.to_owned(),
             cure: r"echo 'it'\''s'".to_owned(),
             file_cure: None,
+            restarts_tasks: false,
         };
         let mut findings = vec![finding("w", ""); 1000];
         findings.extend([finding("\u{1b}[2J\n", "early"), finding("m", "late")]);

@@ -18,7 +18,9 @@ use super::doctor::{DoctorArgs, ExamineMachine};
 use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
 use super::machine::MachineArgs;
+use super::notify::NotifyArgs;
 use super::payload::{Kind, PayloadArgs};
+use super::problems::ProblemsArgs;
 use super::refused::{self, RefusedArgs};
 use super::route::RouteArgs;
 use super::stack::StackArgs;
@@ -94,9 +96,11 @@ enum TopCommand {
     Manifest(manifest::ManifestArgs),
     Network(network::NetworkArgs),
     Node(node::NodeArgs),
+    Notify(NotifyArgs),
     /// Pause all processes within one or more containers
     Pause(lifecycle::NamesArgs),
     Port(view::PortArgs),
+    Problems(ProblemsArgs),
     Ps(list::ListArgs),
     Pull(image::PullArgs),
     Push(image::PushArgs),
@@ -189,6 +193,8 @@ impl Cli {
             TopCommand::Network(args) => args.run(context).await,
             TopCommand::Node(args) => args.run(context).await,
             TopCommand::Pull(args) => args.run(context).await,
+            TopCommand::Notify(args) => args.run(context).await,
+            TopCommand::Problems(args) => args.run(context).await,
             TopCommand::Push(args) => args.run(context).await,
             TopCommand::Rmi(args) => args.run(context).await,
             TopCommand::Route(args) => args.run(context).await,
@@ -261,6 +267,8 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
             "config",
             "user",
             "audit",
+            "problems",
+            "notify",
             "dashboard",
         ],
     ),

@@ -24,9 +24,27 @@ impl Check {
             detail: detail.into(),
             cure: cure.into(),
             file_cure: None,
+            restarts_tasks: RESTARTING.iter().any(|one| one.id == self.id),
         }
     }
 }
+
+/// The checks whose cures stop tasks: by a new spec, a move of a volume, a reboot, or a new membership.
+const RESTARTING: [Check; 13] = [
+    KERNEL_VERSION,
+    KERNEL_FEATURE,
+    KERNEL_OPTION,
+    CGROUPS,
+    ADDRESS_FAMILY,
+    VOLUME_LEFT,
+    VOLUME_MOVE,
+    BACKUP_NODE,
+    SERVICE_LOGS,
+    SERVICE_PRIVILEGED,
+    SERVICE_SOCKET,
+    SERVICE_LIMITS,
+    SERVICE_PASSWORD,
+];
 
 macro_rules! checks {
     ($($name:ident = $id:literal, $severity:ident, $message:literal;)*) => {
@@ -82,6 +100,9 @@ checks! {
         "a disk is filling up";
     DEFAULT_LOGS = "default-logs", Note,
         "the logs of containers have no size limit by default";
+    IMAGE_PORT_TAKEN = "image-port-taken", Warning,
+        "another program holds TCP port 7946, so the node sends no images and no volumes: if that is \
+         dockerd, import its stacks, and run `docker swarm leave --force`";
     LOCKED = "locked", Error,
         "the manager is locked, so the cluster was not checked";
     MEMBERSHIP = "membership", Error,
@@ -128,6 +149,26 @@ checks! {
         "an overlay network has used 80 % of its addresses, and does not grow by itself";
     LEVEL_HELD = "level-held", Note,
         "the level is held for the way back from an upgrade: finish it once you trust the release";
+
+    // Problems
+    NODE_DOWN = "node-down", Error,
+        "a node is down, or the other managers cannot reach it";
+    NODE_FAULT = "node-fault", Warning,
+        "a node cannot serve a port, a route or a network";
+    MAJORITY = "majority-at-risk", Warning,
+        "the loss of one more manager stops the cluster: bring the missing ones back";
+    SERVICE_DOWN = "service-down", Error,
+        "a service has no running task";
+    SERVICE_DEGRADED = "service-degraded", Warning,
+        "a service lacks tasks, or they keep crashing";
+    UPDATE_FAILED = "update-failed", Error,
+        "an update has failed, and was not taken back";
+    UPDATE_ROLLED_BACK = "update-undone", Warning,
+        "a service does not run its last update";
+    JOB_FAILED = "job-failed", Error,
+        "a job fails, or is stuck";
+    RECEIVER = "receiver", Warning,
+        "messages about problems do not arrive";
 
     // Volumes
     VOLUME_DEFAULT = "volume-default", Note,

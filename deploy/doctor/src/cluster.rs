@@ -5,6 +5,7 @@ mod clocks;
 mod managers;
 mod passwords;
 mod paths;
+mod problems;
 mod routes;
 mod services;
 mod stack_file;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::User;
+use shoal_proto::problem::Problem;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
@@ -51,6 +53,7 @@ pub struct Cluster {
     pub has_state_target: bool,
     pub volume_troubles: Vec<VolumeTrouble>,
     pub certificate_troubles: Vec<CertificateTrouble>,
+    pub problems: Vec<Problem>,
 }
 
 #[derive(Debug, Clone)]
@@ -140,6 +143,7 @@ impl Cluster {
         findings.extend(services::check(self));
         findings.extend(volumes::check(self));
         findings.extend(self.certificate_troubles.iter().map(routes::check));
+        findings.extend(problems::check(&self.problems, &findings));
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
         Report::new(Scope::Cluster, Vec::from_iter(names), findings)

@@ -11,6 +11,7 @@ pub mod decisions;
 pub mod events;
 pub mod exposure;
 pub mod policy;
+pub mod problems;
 pub mod remote;
 pub mod requests;
 pub mod rights;

@@ -10,6 +10,7 @@ mod discovery;
 mod dockerd;
 mod exposure;
 mod page;
+mod problems;
 mod restarts;
 mod routes;
 mod usage;
@@ -174,6 +175,7 @@ async fn render(sources: &Sources) -> anyhow::Result<String> {
     let exposure = sources.exposure.latest();
     let rendering = tokio::task::spawn_blocking(move || {
         cluster::add(&mut page, &leader.local(), &members, &restarts);
+        problems::add(&mut page, &leader.local(), &members, leader.now());
         exposure::add(&mut page, &leader.local(), &exposure, leader.now());
         routes::add_certificates(&mut page, &leader.local(), leader.now());
         page.0

@@ -14,7 +14,7 @@ use shoal_operations::backups::Backups;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
 use shoal_operations::tags::Answers;
-use shoal_operations::{certificates, decisions, events};
+use shoal_operations::{certificates, decisions, events, problems};
 use tokio_util::sync::CancellationToken;
 
 /// The caller runs the writer of the audit log, which has to outlast the last request.
@@ -68,6 +68,8 @@ pub(super) fn start(
             .run(engine.clone(), Arc::clone(&parts.requests))
             .boxed(),
         decisions::run(Arc::clone(&node)).boxed(),
+        problems::run(Arc::clone(&node)).boxed(),
+        problems::delivery::run(engine.clone(), Arc::clone(&node)).boxed(),
         events::run(engine.clone(), node, Arc::clone(&parts.membership_changed)).boxed(),
     ] {
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(work));

@@ -247,7 +247,18 @@ impl Registry {
     /// # Errors
     /// Fails if a proxy is invalid.
     pub fn web_client(&self) -> Result<reqwest::Client, Failure> {
-        let redirects = reqwest::redirect::Policy::limited(MAX_REDIRECTS);
+        self.web_client_with(reqwest::redirect::Policy::limited(MAX_REDIRECTS))
+    }
+
+    /// Returns a client as [`Self::web_client`] does, for which a redirect is an answer like any other.
+    pub fn web_client_without_redirects(&self) -> Result<reqwest::Client, Failure> {
+        self.web_client_with(reqwest::redirect::Policy::none())
+    }
+
+    fn web_client_with(
+        &self,
+        redirects: reqwest::redirect::Policy,
+    ) -> Result<reqwest::Client, Failure> {
         client(
             &self.0.settings.load().options,
             "",

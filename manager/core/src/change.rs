@@ -20,8 +20,8 @@ use shoal_proto::backup::Protection;
 use shoal_proto::certificate::Certificate;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
-    AttachmentId, CertificateId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProtectionId,
-    SecretId, ServiceId, StackId, TaskId, VolumeId,
+    AttachmentId, CertificateId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProblemId,
+    ProtectionId, ReceiverId, SecretId, ServiceId, StackId, TaskId, VolumeId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
@@ -29,6 +29,8 @@ use shoal_proto::object::{
     NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
     Volume,
 };
+use shoal_proto::problem::ProblemRecord;
+use shoal_proto::receiver::Receiver;
 use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
 use shoal_proto::stack::{Stack, StackState, Step};
@@ -52,6 +54,8 @@ pub enum Object {
     Volume(Arc<Volume>),
     Protection(Arc<Protection>),
     Certificate(Arc<Certificate>),
+    ProblemRecord(Arc<ProblemRecord>),
+    Receiver(Arc<Receiver>),
 }
 
 impl Object {
@@ -71,6 +75,8 @@ impl Object {
             Self::Volume(volume) => ObjectKey::Volume(volume.id),
             Self::Protection(record) => ObjectKey::Protection(record.id()),
             Self::Certificate(record) => ObjectKey::Certificate(record.id()),
+            Self::ProblemRecord(record) => ObjectKey::ProblemRecord(record.id()),
+            Self::Receiver(receiver) => ObjectKey::Receiver(receiver.id()),
         }
     }
 
@@ -90,6 +96,8 @@ impl Object {
             Self::Volume(volume) => &volume.meta,
             Self::Protection(record) => &record.meta,
             Self::Certificate(record) => &record.meta,
+            Self::ProblemRecord(record) => &record.meta,
+            Self::Receiver(receiver) => &receiver.meta,
         }
     }
 }
@@ -122,7 +130,9 @@ into_object!(
     Stack,
     Volume,
     Protection,
-    Certificate
+    Certificate,
+    ProblemRecord,
+    Receiver
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -141,6 +151,8 @@ pub enum ObjectKey {
     Volume(VolumeId),
     Protection(ProtectionId),
     Certificate(CertificateId),
+    ProblemRecord(ProblemId),
+    Receiver(ReceiverId),
 }
 
 impl ObjectKey {
@@ -161,6 +173,8 @@ impl ObjectKey {
             Self::Volume(_) => "volume",
             Self::Protection(_) => "record of backups",
             Self::Certificate(_) => "certificate",
+            Self::ProblemRecord(_) => "record of a problem",
+            Self::Receiver(_) => "receiver",
         }
     }
 }
@@ -182,6 +196,8 @@ impl std::fmt::Display for ObjectKey {
             Self::Volume(id) => write!(f, "volume {id}"),
             Self::Certificate(id) => write!(f, "certificate {id}"),
             Self::Protection(id) => write!(f, "record of backups {id}"),
+            Self::ProblemRecord(id) => write!(f, "record of a problem {id}"),
+            Self::Receiver(id) => write!(f, "receiver {id}"),
         }
     }
 }

@@ -42,6 +42,7 @@ pub use token::use_token;
 pub use self::outage::Outage;
 use crate::change::Change;
 use crate::mover;
+use crate::problems::{ledger, receivers};
 use crate::store::Store;
 use crate::volumes::{self, decide};
 use version::check_version;
@@ -203,6 +204,8 @@ pub fn plan_request(
         ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
         ControlRequest::Backups(request) => backups::plan(store, request, now).map(done),
         ControlRequest::Certificates(request) => certificates::plan(store, request, now).map(done),
+        ControlRequest::Problems(request) => ledger::plan(store, request, now).map(done),
+        ControlRequest::Receivers(request) => receivers::plan(store, request, now).map(done),
         ControlRequest::JudgeCanaries {
             id,
             spec_version,

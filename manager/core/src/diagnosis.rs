@@ -20,10 +20,11 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
 pub use self::finding::{Finding, Kind, Severity};
+use crate::health::{TaskFault, TaskHealth};
 use crate::job::Progress;
 pub use crate::scheduler::Exclusion;
 use crate::scheduler::exclusions;
-use crate::slot::{Slots, is_serving};
+use crate::slot::{Slots, is_serving, newest};
 use crate::store::Store;
 
 #[derive(Debug)]
@@ -42,6 +43,10 @@ impl Diagnosis {
             now,
         };
         let global_nodes = service::global_nodes(case);
+        let stored = store.service(service.id);
+        let health = stored
+            .map(|stored| TaskHealth::of(store, stored, now))
+            .unwrap_or_default();
 
         let mut findings = service::findings(case, &global_nodes);
         for (key, tasks) in Slots::read(store, service.id).iter() {
@@ -50,18 +55,33 @@ impl Diagnosis {
                 .slot
                 .node()
                 .is_some_and(|node| !global_nodes.contains(&node));
-            if !has_left || service.spec.mode.is_job() {
+            if health.done.contains(&key.slot) {
+                let done = Finding::note(
+                    Kind::Exited,
+                    "the container has exited with code 0, and is not restarted now",
+                );
+                findings.extend(newest(tasks).map(|task| done.about(task)));
+            } else if !has_left || service.spec.mode.is_job() {
                 findings.extend(slot::findings(case, tasks));
             }
         }
 
+        let done = health.done.len() as u64;
         let summary = match service.spec.mode {
-            ServiceMode::Replicated { replicas } => count_tasks(case, replicas, &mut findings),
-            ServiceMode::Global => count_tasks(case, global_nodes.len() as u64, &mut findings),
+            ServiceMode::Replicated { replicas } => {
+                count_tasks(case, replicas, done, &mut findings)
+            }
+            ServiceMode::Global => {
+                count_tasks(case, global_nodes.len() as u64, done, &mut findings)
+            }
             ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job_summary(case),
         };
 
         findings.extend(certificates::findings(case));
+        if health.fault == Some(TaskFault::Looping) && findings.iter().all(Finding::is_note) {
+            let message = "tasks keep crashing, although all of them run at the moment";
+            findings.push(Finding::problem(Kind::Crashed, message));
+        }
         let mut findings = finding::merge(findings);
         for finding in &mut findings {
             if finding.kind == Kind::NoNode && finding.exclusions.is_empty() {
@@ -85,12 +105,12 @@ struct Case<'a> {
 }
 
 /// Returns the summary of a service that is no job. Adds a finding if no other explains missing tasks.
-fn count_tasks(case: Case<'_>, wanted: u64, findings: &mut Vec<Finding>) -> String {
+fn count_tasks(case: Case<'_>, wanted: u64, done: u64, findings: &mut Vec<Finding>) -> String {
     let tasks = case.store.tasks_of_service(case.service.id);
     let serving = tasks.filter(|task| is_serving(task) && task.status.can_serve());
     let running = BTreeSet::from_iter(serving.map(|task| task.slot())).len() as u64;
 
-    if running < wanted && findings.iter().all(Finding::is_note) {
+    if running + done < wanted && findings.iter().all(Finding::is_note) {
         findings.push(Finding::waiting(
             Kind::Starting,
             "the leader has not created all tasks yet",

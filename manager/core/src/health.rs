@@ -1,15 +1,17 @@
 //! Decides how well a service or a node is. Lists and the dashboard only show the result.
 //!
 //! ## Design notes
-//! A list rates every service, so the health reads only the store's counters, the volumes and the tasks with errors. The
-//! [diagnosis](crate::diagnosis) reads all tasks and nodes, and also finds troubles that leave the counters complete:
-//! a single crash, a taken port, a suspect node, or a node that a global service has given up.
+//! A list rates every service, so the health of a complete one reads only the store's counters, the volumes and the
+//! slots with errors. The [diagnosis](crate::diagnosis) reads all tasks and nodes, and also finds troubles that leave
+//! the counters complete: a single crash, a taken port, or a suspect node.
 
 mod backups;
 mod data;
 mod jobs;
 mod node;
 mod service;
+mod slot;
+mod tasks;
 
 pub use self::backups::{BackupFault, BackupTrouble};
 pub use self::data::{DataFault, DataTrouble};
@@ -17,6 +19,7 @@ pub use self::jobs::{JobFault, JobTrouble};
 pub use self::node::{ManagerFault, NodeHealth};
 pub(crate) use self::service::of_update;
 pub use self::service::{ServiceHealth, TaskCounts};
+pub use self::tasks::{TaskFault, TaskHealth};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
@@ -41,6 +44,7 @@ pub enum Condition {
     Canary,
     UpdateHeld,
     UpdateFailed,
+    UpdateStuck,
     RollingBack,
     RolledBack,
     MoveFailed,
@@ -93,6 +97,7 @@ impl Condition {
             Self::Canary => ("canary", Urgency::Warn),
             Self::UpdateHeld => ("paused", Urgency::Warn),
             Self::UpdateFailed => ("update failed", Urgency::Bad),
+            Self::UpdateStuck => ("update stuck", Urgency::Warn),
             Self::RollingBack => ("rolling back", Urgency::Busy),
             Self::RolledBack => ("rolled back", Urgency::Warn),
             Self::Scheduled => ("scheduled", Urgency::Idle),
@@ -113,6 +118,10 @@ impl Condition {
         }
     }
 
+    pub const fn needs_a_person(self) -> bool {
+        matches!(self.name_and_urgency().1, Urgency::Bad | Urgency::Warn)
+    }
+
     fn because(self, reason: impl Into<String>) -> Health {
         Health {
             condition: self,
@@ -124,10 +133,9 @@ impl Condition {
 impl Health {
     /// Shows a trouble with data, unless a person is needed for another reason.
     fn or_trouble(self, trouble: Option<Self>) -> Self {
-        match (self.condition.name_and_urgency().1, trouble) {
-            (Urgency::Bad | Urgency::Warn, _) | (_, None) => self,
-            (_, Some(trouble)) => trouble,
-        }
+        trouble
+            .filter(|_| !self.condition.needs_a_person())
+            .unwrap_or(self)
     }
 }
 

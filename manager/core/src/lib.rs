@@ -44,6 +44,7 @@ pub mod mover;
 mod orchestrator;
 pub mod plan;
 pub mod privileges;
+pub mod problems;
 mod reaper;
 mod reclaim;
 pub mod reconcile;

@@ -124,6 +124,13 @@ pub(crate) fn delay_of(replacement: &Task) -> Duration {
     delay(&policy(replacement), replacement.restart.crash_streak)
 }
 
+/// Returns whether the restart policy makes the task wait so long that the service works like a scheduled job.
+pub(crate) fn is_resting(task: &Task) -> bool {
+    task.desired_state == TaskState::Ready
+        && !task.not_before.is_zero()
+        && delay_of(task) > LONGEST_DELAY
+}
+
 /// Returns the restart counters, the delay and the status message of a replacement.
 pub(crate) fn follow(task: &Task, lost: bool, now: Timestamp) -> (RestartTrack, Duration, String) {
     let policy = policy(task);

@@ -27,7 +27,7 @@ pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use origin::Origin;
 pub(crate) use slots::Slots;
-pub(crate) use steadiness::{has_taken_over, is_crash_looping};
+pub(crate) use steadiness::{has_taken_over, is_crash_looping, is_in_quick_loop};
 
 /// Returns all tasks of one slot, terminated ones included.
 pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Vec<Arc<Task>> {

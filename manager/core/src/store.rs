@@ -26,6 +26,7 @@ mod index;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
+mod problems;
 mod routes;
 mod snapshot;
 mod stacks;
@@ -46,11 +47,13 @@ use shoal_proto::id::{
     AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
     VolumeId,
 };
-use shoal_proto::id::{CertificateId, ProtectionId};
+use shoal_proto::id::{CertificateId, ProblemId, ProtectionId, ReceiverId};
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
     Attachment, Cluster, Config, Network, Node, Secret, Service, Task, Volume,
 };
+use shoal_proto::problem::ProblemRecord;
+use shoal_proto::receiver::Receiver;
 use shoal_proto::spec::Protocol;
 use shoal_proto::stack::Stack;
 
@@ -98,6 +101,8 @@ pub struct Store {
     tags: OrdMap<ImageNameId, Arc<Tag>>,
     protections: OrdMap<ProtectionId, Arc<Protection>>,
     certificates: OrdMap<CertificateId, Arc<Certificate>>,
+    problems: OrdMap<ProblemId, Arc<ProblemRecord>>,
+    receivers: OrdMap<ReceiverId, Arc<Receiver>>,
     kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
     stacks: OrdMap<StackId, Arc<Stack>>,
     /// Index of the objects with the label of a stack.
@@ -499,6 +504,8 @@ impl Store {
                 self.certificates.get(&id).cloned().map(Object::Certificate)
             }
             ObjectKey::Protection(id) => self.protections.get(&id).cloned().map(Object::Protection),
+            ObjectKey::ProblemRecord(id) => self.problems.get(&id).cloned().map(Object::from),
+            ObjectKey::Receiver(id) => self.receivers.get(&id).cloned().map(Object::from),
         }
     }
 

@@ -16,6 +16,7 @@ use shoal_proto::object::{
     Attachment, Cluster, ContainerStatus, ManagerMember, Node, NodeDescription, NodeState,
     NodeStatus, Service, Task, TaskStatus,
 };
+use shoal_proto::problem::Problem;
 use shoal_proto::spec::{
     AddressPools, Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, NodeRole,
     NodeSpec, Platform, PortConfig, ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
@@ -26,6 +27,7 @@ use shoal_proto::time::Timestamp;
 pub(crate) use self::volumes::{Disks, Link};
 use crate::change::Change;
 use crate::control::{Context, initial_networks, plan_request};
+use crate::problems::{self, Outside};
 use crate::reconcile::{Dirty, Planner, plan_all};
 use crate::store::newer::LEVEL;
 use crate::store::{Restore, Store};
@@ -517,6 +519,21 @@ impl World {
         };
         self.request(ControlRequest::Report(vec![report]))
             .expect("reported");
+    }
+
+    /// Returns the problems, if all managers work.
+    pub(crate) fn find_problems(&self) -> Vec<Problem> {
+        let outside = Outside {
+            voters: Some(Vec::new()),
+            ..Outside::default()
+        };
+        problems::find(&self.store, &outside, self.now)
+    }
+
+    /// Returns the keys of the problems.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let found = self.find_problems();
+        found.iter().map(|one| one.key().to_string()).collect()
     }
 
     /// Tasks of a service that should run.

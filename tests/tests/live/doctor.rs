@@ -14,8 +14,9 @@ use shoal_tests::wait::until;
 use crate::mesh::shell;
 
 /// Leaves out the checks that depend on the machine of the test, and whose cures would change that machine.
+/// Whether a stopped node is down when the leader goes depends on the timing, too.
 const DOCTOR: &str = "doctor --format json --ignore kernel-option,kernel-not-checked,\
-                      kernel-setting,open-files,disk-full,disk-filling,default-logs";
+                      kernel-setting,open-files,disk-full,disk-filling,default-logs,node-down";
 
 fn findings(output: &str) -> anyhow::Result<Vec<Value>> {
     let mut report: Value = serde_json::from_str(output)?;
@@ -97,7 +98,11 @@ fn the_cures_make_a_cluster_healthy_and_lost_managers_are_named() -> anyhow::Res
     lab.shoal(&["kill", "w2"])?.ok()?;
     lab.shoal(&["start", "w2"])?.ok()?;
     await_checks(&lab, "w2", "locked")?;
-    await_checks(&lab, "m1", "manager-unreachable node-not-checked")?;
+    await_checks(
+        &lab,
+        "m1",
+        "majority-at-risk manager-unreachable node-not-checked",
+    )?;
 
     lab.shoal(&["kill", "w1"])?.ok()?;
     await_checks(

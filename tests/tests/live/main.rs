@@ -57,6 +57,7 @@ mod package;
 mod parity;
 mod platforms;
 mod policy;
+mod problems;
 mod projects;
 mod prometheus;
 mod recovery;

@@ -15,7 +15,7 @@ use crate::routes::router;
 const FOR_VIEWERS: &str = "
     GET /_ping /version /info /events /shoal/v1/whoami /shoal/v1/images /shoal/v1/root-rotation
     HEAD /_ping
-    GET /shoal/v1/advisories /shoal/v1/managers
+    GET /shoal/v1/advisories /shoal/v1/managers /shoal/v1/problems
     GET /nodes /nodes/{id} /shoal/v1/nodes/{id}/drain
     GET /networks /networks/ /networks/{id...} /secrets /secrets/{id} /configs /configs/{id}
     GET /shoal/v1/summary /shoal/v1/services/{id}/tasks /shoal/v1/nodes/{id}/tasks

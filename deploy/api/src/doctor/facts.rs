@@ -45,6 +45,11 @@ impl View {
                 .services()
                 .map(|one| self.service(&one.spec))
                 .collect(),
+            problems: shoal_operations::problems::find(
+                &self.store,
+                self.has_leader.then_some(self.members.as_slice()),
+                self.now,
+            ),
             volume_troubles: self.volume_troubles(),
             certificate_troubles: (self.store.routed_hosts())
                 .filter_map(|host| self.certificate_trouble(host))

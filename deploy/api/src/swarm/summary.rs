@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use shoal_manager_core::health::{Health, ManagerFault, NodeHealth, ServiceHealth};
 use shoal_manager_core::store::Store;
+use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -74,7 +75,11 @@ fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::Serv
         mode: services::mode_name(service),
         status: services::status(rated.tasks),
         update: service.update_status.as_ref().map(update),
-        run_state: service.job.run().map(|run| run.state.as_str()),
+        run_state: match service.job.is_running() {
+            // A node may still work for an earlier run.
+            true => Some(RunState::Running.as_str()),
+            false => service.job.run().map(|run| run.state.as_str()),
+        },
         recent_failures: rated.recent_failures,
         error: rated.error.map(str::to_owned),
         health: health(rated.health),

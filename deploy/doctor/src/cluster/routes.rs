@@ -33,7 +33,10 @@ pub(super) fn check(trouble: &CertificateTrouble) -> Finding {
             "shoal service update --secret-rm OLD --secret-add source=NEW,target=TARGET {service}"
         ),
     };
-    check.found(&Object::new("host", &trouble.host), &trouble.detail, cure)
+    Finding {
+        restarts_tasks: trouble.owner.is_some(),
+        ..check.found(&Object::new("host", &trouble.host), &trouble.detail, cure)
+    }
 }
 
 #[cfg(test)]

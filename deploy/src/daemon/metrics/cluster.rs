@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use shoal_manager::MemberStatus;
-use shoal_manager_core::health::TaskCounts;
+use shoal_manager_core::health::{JobFault, JobTrouble, TaskCounts};
 use shoal_manager_core::store::{NodeUsage, Store};
 use shoal_proto::id::NodeId;
-use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, NodeDescription, Service, Slot};
 use shoal_proto::rollout::Hold;
 use shoal_proto::spec::Availability;
@@ -78,7 +77,7 @@ fn add_services(page: &mut Page, store: &Store, services: &[&Service]) {
     let mut jobs = Vec::new();
     for service in services {
         if service.spec.mode.is_job() {
-            jobs.push((labels(service), u8::from(has_failed(service))));
+            jobs.push((labels(service), u8::from(has_failed(store, service))));
             continue;
         }
 
@@ -95,18 +94,13 @@ fn add_services(page: &mut Page, store: &Store, services: &[&Service]) {
     );
     page.family(
         "shoal_job_failed",
-        "Whether the last run that has ended has failed",
+        "Whether a run has failed or keeps failing, and none has completed since",
         jobs,
     );
 }
 
-fn has_failed(job: &Service) -> bool {
-    let last = job
-        .job
-        .runs
-        .iter()
-        .rfind(|run| run.state != RunState::Running);
-    last.is_some_and(|run| run.state == RunState::Failed)
+fn has_failed(store: &Store, job: &Service) -> bool {
+    JobTrouble::of(store, job).is_some_and(|trouble| trouble.fault == JobFault::Failed)
 }
 
 /// A pause on purpose has its own name, so that only failures raise alerts.

@@ -117,7 +117,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn problem(kind: Kind, message: impl Into<String>) -> Self {
+    pub fn problem(kind: Kind, message: impl Into<String>) -> Self {
         Self {
             severity: Severity::Problem,
             kind,

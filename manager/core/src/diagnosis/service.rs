@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume};
-use shoal_proto::spec::Availability;
+use shoal_proto::spec::{Availability, ServiceMode};
 
 use super::{Case, Finding, Kind, failure};
 use crate::health::{self, BackupTrouble, Condition, DataTrouble, JobFault, JobTrouble};
@@ -52,7 +52,8 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
             .filter_map(|volume| of_move(case, volume)),
     );
 
-    if let Some(status) = &service.update_status {
+    let is_stopped = service.spec.mode == ServiceMode::Replicated { replicas: 0 };
+    if let Some(status) = service.update_status.as_ref().filter(|_| !is_stopped) {
         findings.extend(of_update(service, status));
         findings.extend(culprit(case, status).map(failure::describe));
     }

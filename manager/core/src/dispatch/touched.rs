@@ -84,6 +84,8 @@ impl<'a> Touched<'a> {
                 | Object::KeptImage(_)
                 | Object::Stack(_)
                 | Object::Protection(_)
+                | Object::ProblemRecord(_)
+                | Object::Receiver(_)
                 | Object::Certificate(_),
             )
             | None => {}

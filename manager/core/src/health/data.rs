@@ -39,7 +39,9 @@ impl<'a> DataTrouble<'a> {
                 .filter_map(|one| Self::unmoved(store, one)),
         );
         all.extend(store.services().filter_map(|one| Self::missed(store, one)));
-        all.extend(store.tasks().filter_map(|task| Self::of_task(store, task)));
+        // A task that waits has an error, so no healthy task has to be read.
+        let waiting = store.services().flat_map(|one| store.notable_tasks(one.id));
+        all.extend(waiting.filter_map(|task| Self::of_task(store, task)));
         all
     }
 

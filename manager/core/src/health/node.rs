@@ -23,8 +23,22 @@ pub struct NodeHealth {
 
 impl NodeHealth {
     pub fn of(store: &Store, node: &Node, fault: Option<ManagerFault>) -> Self {
+        let Self { health, problems } = Self::of_machine(store, node, fault);
+        let health = health
+            .or_trouble(DataTrouble::of_node(store, node.id).map(DataTrouble::health))
+            .or_trouble(BackupTrouble::of_node(store, node).map(BackupTrouble::health));
+        Self { health, problems }
+    }
+
+    /// Leaves out the troubles with data.
+    pub(crate) fn of_machine(store: &Store, node: &Node, fault: Option<ManagerFault>) -> Self {
         let problems = problems(store, node);
+        let is_spare = node.spec.availability == Availability::Drain && node.manager.is_none();
         let health = match (node.status.state, fault) {
+            // A drain before a shutdown is the usual way of maintenance.
+            (NodeState::Down, None) if is_spare => {
+                Condition::Drained.because("the node sends no heartbeats")
+            }
             (NodeState::Down, _) => Condition::Down.because("the node sends no heartbeats"),
             (NodeState::Disconnected, _) => Condition::Left.into(),
             (_, Some(ManagerFault::Unreachable)) => {
@@ -40,9 +54,6 @@ impl NodeHealth {
             (NodeState::Unknown, None) => Condition::Joining.into(),
             (NodeState::Ready, None) => of_availability(store, node),
         };
-        let health = health
-            .or_trouble(DataTrouble::of_node(store, node.id).map(DataTrouble::health))
-            .or_trouble(BackupTrouble::of_node(store, node).map(BackupTrouble::health));
         Self { health, problems }
     }
 }

@@ -10,15 +10,14 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{BackupTrouble, Condition, DataTrouble, Health, JobTrouble};
+use super::tasks;
+use super::{BackupTrouble, Condition, DataTrouble, Health, JobTrouble, TaskFault, TaskHealth};
 use crate::certificates;
 use crate::job::Progress;
 use crate::restart::is_gone;
 use crate::slot::is_up_to_date;
 use crate::store::Store;
 
-/// A service that crashes again and again has all its tasks now and then. Its failures count for
-/// this long, so that it does not look healthy in between.
 const RECENT: Duration = Duration::from_secs(5 * 60);
 
 /// The numbers that `service ls` shows.
@@ -69,7 +68,6 @@ impl<'a> ServiceHealth<'a> {
             }
         }
 
-        let tasks = TaskCounts::of(store, service);
         let error = newest_error.map(|(_, error)| error);
         // A job whose task waits for its volume would merely count as running.
         let waiting = store
@@ -80,14 +78,18 @@ impl<'a> ServiceHealth<'a> {
         let unprotected = BackupTrouble::of_service(store, service).into_iter().next();
         let health = match JobTrouble::of(store, service) {
             Some(of_job) => of_job.health(),
-            None => rate(service, tasks, recent_failures, error.unwrap_or_default()),
+            None => rate(
+                service,
+                &TaskHealth::of(store, service, now),
+                error.unwrap_or_default(),
+            ),
         };
         Self {
             health: health
                 .or_trouble(trouble.map(DataTrouble::health))
                 .or_trouble(of_certificates(store, service, now))
                 .or_trouble(unprotected.map(BackupTrouble::health)),
-            tasks,
+            tasks: TaskCounts::of(store, service),
             recent_failures,
             error,
         }
@@ -110,35 +112,43 @@ fn error_of<'a>(store: &Store, service: &Service, task: &'a Task) -> &'a str {
     let is_pending = task.status.state < TaskState::Running
         && task.desired_state < TaskState::Shutdown
         && !task.node_id.is_some_and(is_lost);
+    let has_exited = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
 
-    match task.status.state {
-        // A program that puts itself into the background exits without an error, again and again.
-        TaskState::Complete if !service.spec.mode.is_job() => "the container exited with code 0",
-        _ if is_pending || has_failed(task) => &task.status.error,
-        _ => "",
+    match is_pending || has_exited || has_failed(task) {
+        true => tasks::error_of(task),
+        false => "",
     }
 }
 
-fn rate(service: &Service, tasks: TaskCounts, recent_failures: usize, error: &str) -> Health {
+fn rate(service: &Service, tasks: &TaskHealth, error: &str) -> Health {
+    let TaskHealth {
+        running, needed, ..
+    } = *tasks;
     match service.spec.mode {
         mode if mode.is_job() => return of_job(service).because(error),
         ServiceMode::Replicated { replicas: 0 } => return Condition::Stopped.into(),
-        _ if tasks.running == 0 && !error.is_empty() => return Condition::Down.because(error),
-        _ if tasks.desired == 0 => return Condition::Down.because("no node has a task"),
         _ => {}
     }
 
-    let is_short = tasks.running < tasks.desired;
-    match service.update_status.as_ref().and_then(of_update) {
-        Some((Condition::Updating, _)) => Condition::Updating.because(error),
-        Some((update, reason)) if update != Condition::RolledBack => update.because(reason),
-        _ if is_short && !error.is_empty() => Condition::Degraded.because(error),
-        _ if recent_failures > 1 => Condition::Restarting.because(error),
-        _ if is_short => {
-            Condition::Starting.because(format!("{} of {} running", tasks.running, tasks.desired))
+    let update = service.update_status.as_ref().and_then(of_update);
+    match (tasks.fault, update) {
+        (Some(TaskFault::StuckUpdate), _) => Condition::UpdateStuck.because(tasks.reason()),
+        (Some(_), _) if running == 0 || needed == 0 => Condition::Down.because(tasks.reason()),
+        (None, Some((Condition::Updating, _))) => Condition::Updating.because(error),
+        (None, Some((Condition::RollingBack, reason))) => Condition::RollingBack.because(reason),
+        (_, Some((halted, reason)))
+            if halted.needs_a_person() && halted != Condition::RolledBack =>
+        {
+            halted.because(reason)
         }
-        Some((rolled_back, reason)) => rolled_back.because(reason),
-        None => Condition::Healthy.into(),
+        (Some(_), _) if running < needed => Condition::Degraded.because(tasks.reason()),
+        (Some(_), _) => Condition::Restarting.because(tasks.reason()),
+        _ if running < needed => {
+            Condition::Starting.because(format!("{running} of {needed} running"))
+        }
+        (None, Some((rolled_back, reason))) => rolled_back.because(reason),
+        (None, None) if needed == 0 => Condition::Completed.into(),
+        (None, None) => Condition::Healthy.into(),
     }
 }
 
@@ -183,25 +193,28 @@ mod tests {
         }
     }
 
-    fn counts(running: u64, desired: u64) -> TaskCounts {
-        TaskCounts {
+    fn tasks(running: u64, needed: u64, fault: Option<TaskFault>) -> TaskHealth {
+        TaskHealth {
             running,
-            desired,
-            completed: 0,
+            needed,
+            fault,
+            ..TaskHealth::default()
         }
     }
 
     #[test]
     fn a_service_has_a_problem_only_while_something_is_wrong() {
-        for (running, desired, failures, error, expected) in [
-            (2, 2, 1, "exit 1", Condition::Healthy),
-            (2, 2, 2, "exit 1", Condition::Restarting),
-            (0, 2, 0, "", Condition::Starting),
-            (0, 2, 0, "no suitable node", Condition::Down),
-            (1, 2, 0, "no suitable node", Condition::Degraded),
-            (0, 0, 0, "exit 1", Condition::Stopped),
+        use TaskFault::{Looping, Missing};
+
+        for (running, desired, fault, expected) in [
+            (2, 2, None, Condition::Healthy),
+            (2, 2, Some(Looping), Condition::Restarting),
+            (0, 2, None, Condition::Starting),
+            (0, 2, Some(Missing), Condition::Down),
+            (1, 2, Some(Missing), Condition::Degraded),
+            (0, 0, None, Condition::Stopped),
         ] {
-            let health = rate(&web(desired), counts(running, desired), failures, error);
+            let health = rate(&web(desired), &tasks(running, desired, fault), "");
             assert_eq!(health.condition, expected);
         }
     }
@@ -223,13 +236,14 @@ mod tests {
                 rollback_reason: reason.to_owned(),
                 ..UpdateStatus::default()
             });
-            assert_eq!(rate(&service, counts(2, 2), 0, "").condition, expected);
+            assert_eq!(rate(&service, &tasks(2, 2, None), "").condition, expected);
         }
     }
 
     #[test]
     fn a_global_service_needs_a_task_and_a_completed_job_does_not() {
-        let rated = |service: &Service| rate(service, counts(0, 0), 0, "").condition;
+        let rated =
+            |service: &Service| rate(service, &tasks(0, 0, Some(TaskFault::Missing)), "").condition;
         let mut service = web(0);
         service.spec = global("agent");
         assert_eq!(rated(&service), Condition::Down);

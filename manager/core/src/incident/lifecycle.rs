@@ -49,6 +49,8 @@ fn is_visible(object: &Object) -> bool {
         | Object::Tag(_)
         | Object::KeptImage(_)
         | Object::Protection(_)
+        | Object::ProblemRecord(_)
+        | Object::Receiver(_)
         | Object::Certificate(_)
         | Object::Volume(_)
         | Object::Stack(_) => false,

@@ -60,7 +60,7 @@ fn replace(store: &Store, service: &mut Service, time: Timestamp, now: Timestamp
         let slots = name_slots(store, &Progress::of(store, service).unfinished);
         let stopped = JobFailure {
             iteration: run.iteration,
-            reason: format!("the next time has stopped a run that waited for {slots}"),
+            reason: format!("the next time has stopped a run with unfinished work in {slots}"),
         };
         failure::record(&mut service.job.failure, stopped);
     }

@@ -43,7 +43,7 @@ pub(super) fn expire(store: &Store, service: &mut Service, now: Timestamp) -> bo
         let run = &mut service.job.runs[index];
         run.is_timed_out = true;
         run.error = format!(
-            "timed out after {} while it waited for {}",
+            "timed out after {}, with unfinished work in {}",
             duration::show(timeout.as_nanos().try_into().unwrap_or(i64::MAX)),
             name_slots(store, &progress.unfinished)
         );

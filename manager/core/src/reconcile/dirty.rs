@@ -80,6 +80,8 @@ impl Dirty {
                         | Object::KeptImage(_)
                         | Object::Stack(_)
                         | Object::Protection(_)
+                        | Object::ProblemRecord(_)
+                        | Object::Receiver(_)
                         | Object::Certificate(_),
                     ),
                 ) => {}

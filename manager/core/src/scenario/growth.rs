@@ -227,6 +227,7 @@ fn a_chosen_subnet_grows_only_by_command() {
     world.scale(web, 15);
     world.run();
     assert_eq!(shortage(&world), Some((14, 14)));
+    assert_eq!(world.problems(), ["network:net", "replicas:web"]);
     let (error, cause) = waiting(&world, web);
     assert!(
         error.ends_with("run `shoal network update --subnet-add SUBNET net`"),
@@ -251,6 +252,7 @@ fn a_chosen_subnet_grows_only_by_command() {
     world.run();
     assert_eq!(subnets(&world, network), "10.9.0.0/28, 10.8.0.0/24");
     assert_eq!((world.running(web).len(), shortage(&world)), (15, None));
+    assert!(world.problems().is_empty());
 }
 
 fn reclaimed(world: &World, id: NetworkId) -> usize {

@@ -87,6 +87,8 @@ fn data_that_was_left_outlasts_its_task_and_its_service_until_a_user_settles_it(
         "volume use rows n1",
     );
 
+    assert_eq!(world.problems(), ["data-left:rows"]);
+
     let of_node = |world: &World| {
         NodeHealth::of(&world.store, world.store.node(N1).unwrap(), None)
             .health
@@ -101,7 +103,7 @@ fn data_that_was_left_outlasts_its_task_and_its_service_until_a_user_settles_it(
         .request(ControlRequest::ForgetVolume(rows(&world).id))
         .unwrap();
     assert_eq!(of_node(&world), Condition::Ready);
-    assert!(DataTrouble::all(&world.store).is_empty());
+    assert!(world.problems().is_empty());
 }
 
 #[test]
@@ -116,6 +118,14 @@ fn the_wait_for_a_lost_volume_names_its_cure() {
         Kind::Volume,
         "volume forget rows n1",
     );
+    assert_eq!(
+        world.problems(),
+        ["node-lost:n1", "data-awaited:rows", "replicas:db"]
+    );
+
+    world.back(1);
+    wait(&mut world);
+    assert!(world.problems().is_empty());
 }
 
 #[test]
@@ -139,6 +149,11 @@ fn a_failed_move_is_a_problem_although_the_task_runs() {
         Kind::VolumeMove,
         "volume move rows n2",
     );
+    assert_eq!(world.problems(), ["move:rows"]);
+
+    let cancel = ControlRequest::CancelVolumeMove(rows(&world).id);
+    world.request(cancel).unwrap();
+    assert!(world.problems().is_empty());
 }
 
 #[test]

@@ -43,6 +43,11 @@ pub(crate) fn is_crash_looping(store: &Store, service: &Arc<Service>, now: Times
     last_tasks.any(|task| crashes(task) >= LOOP && is_current(task))
 }
 
+/// Returns whether the tasks before this one have crashed soon after their starts, and it has not outlived them yet.
+pub(crate) fn is_in_quick_loop(task: &Task, now: Timestamp) -> bool {
+    crashes(task) >= LOOP && !is_steady(task, now)
+}
+
 fn is_steady(task: &Task, now: Timestamp) -> bool {
     is_serving(task) && now.since(task.running_since) > CRASH_WINDOW
 }

@@ -11,7 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::direction::hold;
-use crate::restart::{LONGEST_DELAY, crash_streak, delay_of, has_ended_by_itself};
+use crate::restart::{crash_streak, has_ended_by_itself, is_resting};
 use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, is_serving, newest};
 use crate::store::Store;
 use crate::{job, update};
@@ -117,13 +117,6 @@ fn stage_of(task: &Task) -> Stage {
     } else {
         Stage::Pending
     }
-}
-
-/// Returns whether the restart policy makes the task wait so long that the service works like a scheduled job.
-fn is_resting(task: &Task) -> bool {
-    task.desired_state == TaskState::Ready
-        && !task.not_before.is_zero()
-        && delay_of(task) > LONGEST_DELAY
 }
 
 impl Judge<'_> {

@@ -38,15 +38,15 @@ impl AddressSpace {
     /// Number of addresses in use or reserved from `first` to `last`.
     pub(crate) fn used_in(&self, first: Ipv4Addr, last: Ipv4Addr) -> u64 {
         let (first, last) = (first.to_bits(), last.to_bits());
+        if last < first {
+            return 0;
+        }
         let count = |(index, word): (&u32, &u64)| {
-            let is_used = |bit: &u32| word & (1 << bit) != 0;
-            let used = (0..64).filter(is_used).map(|bit| (index << 6) + bit);
-            used.filter(|addr| (first..=last).contains(addr)).count() as u64
+            let from_first = u64::MAX << first.saturating_sub(index << 6);
+            let to_last = u64::MAX >> (index << 6 | 63).saturating_sub(last);
+            u64::from((word & from_first & to_last).count_ones())
         };
-        self.words
-            .range(first >> 6..=last.max(first) >> 6)
-            .map(count)
-            .sum()
+        self.words.range(first >> 6..=last >> 6).map(count).sum()
     }
 
     /// Marks an address as used. Returns false if it was used already.

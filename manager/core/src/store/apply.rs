@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
 use shoal_proto::spec::{Labels, LogDriver, ServiceSpec, TaskSpec};
@@ -142,6 +142,8 @@ impl Store {
             ObjectKey::Tag(_)
             | ObjectKey::KeptImage(_)
             | ObjectKey::Protection(_)
+            | ObjectKey::ProblemRecord(_)
+            | ObjectKey::Receiver(_)
             | ObjectKey::Certificate(_)
             | ObjectKey::Stack(_)
             | ObjectKey::Volume(_) => self.get(key).map(|object| object.meta().version),
@@ -235,6 +237,8 @@ impl Store {
             Object::Attachment(attachment) => self.put_attachment(now, attachment)?,
             Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
             Object::Protection(record) => self.put_protection(now, (**record).clone()),
+            Object::ProblemRecord(record) => self.put_problem_record(now, (**record).clone()),
+            Object::Receiver(receiver) => self.put_receiver(now, (**receiver).clone()),
             Object::Certificate(record) => self.put_certificate(now, (**record).clone()),
             Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
             Object::Stack(stack) => self.put_stack(now, (**stack).clone()),
@@ -631,19 +635,7 @@ impl Store {
                 None => return Ok(false),
             },
             ObjectKey::Network(id) => {
-                let service = self
-                    .services_on_network(id)
-                    .next()
-                    .map(|service| ObjectKey::Service(service.id));
-                let task = self
-                    .tasks_on_network(id)
-                    .next()
-                    .map(|task| ObjectKey::Task(task.id));
-                let attached = self
-                    .attachments_on_network(id)
-                    .next()
-                    .map(|found| ObjectKey::Attachment(found.id));
-                if let Some(user) = task.or(service).or(attached) {
+                if let Some(user) = self.user_of_network(id) {
                     return Err(ApplyError::InUse { key, user });
                 }
 
@@ -669,6 +661,8 @@ impl Store {
             },
             ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
             ObjectKey::Protection(id) => return Ok(self.delete_protection(id)),
+            ObjectKey::ProblemRecord(id) => return Ok(self.delete_problem_record(id)),
+            ObjectKey::Receiver(id) => return Ok(self.delete_receiver(id)),
             ObjectKey::Certificate(id) => return Ok(self.delete_certificate(id)),
             ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
             ObjectKey::Stack(id) => return Ok(self.delete_stack(id)),
@@ -683,6 +677,22 @@ impl Store {
         };
         self.record(Some(before), None);
         Ok(true)
+    }
+
+    fn user_of_network(&self, id: NetworkId) -> Option<ObjectKey> {
+        let service = self
+            .services_on_network(id)
+            .next()
+            .map(|service| ObjectKey::Service(service.id));
+        let task = self
+            .tasks_on_network(id)
+            .next()
+            .map(|task| ObjectKey::Task(task.id));
+        let attached = self
+            .attachments_on_network(id)
+            .next()
+            .map(|found| ObjectKey::Attachment(found.id));
+        task.or(service).or(attached)
     }
 
     fn delete_service(&mut self, id: ServiceId) -> Result<Option<Arc<Service>>, ApplyError> {

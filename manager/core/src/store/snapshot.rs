@@ -262,6 +262,8 @@ impl Store {
         objects.extend(self.volumes().cloned().map(Object::Volume));
         objects.extend(self.protections().cloned().map(Object::Protection));
         objects.extend(self.certificates().cloned().map(Object::Certificate));
+        objects.extend(self.problem_records().cloned().map(Object::ProblemRecord));
+        objects.extend(self.receivers().cloned().map(Object::Receiver));
         objects
     }
 
@@ -541,6 +543,12 @@ impl Store {
             }
             Object::Certificate(record) => {
                 self.certificates.insert(record.id(), record);
+            }
+            Object::ProblemRecord(record) => {
+                self.problems.insert(record.id(), record);
+            }
+            Object::Receiver(receiver) => {
+                self.receivers.insert(receiver.id(), receiver);
             }
             Object::Protection(record) => {
                 self.protections.insert(record.id(), record);

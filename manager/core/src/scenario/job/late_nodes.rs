@@ -140,7 +140,12 @@ fn a_late_node_keeps_the_deadline_of_its_run() {
     assert_eq!(world.on_nodes(id), [(1, 1)].into());
 
     end_on(&mut world, id, 1, TaskState::Complete);
-    assert_trouble(&world, id, JobFault::Failed, "waited for node n2");
+    assert_trouble(
+        &world,
+        id,
+        JobFault::Failed,
+        "with unfinished work in node n2",
+    );
     at(&mut world, 3, 0);
     complete(&mut world, id);
     assert_eq!(fault(&world, id), None);

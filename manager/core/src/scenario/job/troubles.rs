@@ -20,6 +20,11 @@ fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind) {
     let service = world.service(id);
     let rated = ServiceHealth::of(&world.store, &service, world.now);
     assert_eq!(rated.health.condition, condition);
+    let problem = match condition {
+        Condition::Failed => "job-failed:job",
+        _ => "job-stuck:job",
+    };
+    assert!(world.problems().contains(&problem.to_owned()));
 
     let found = Diagnosis::of(&world.store, &service, world.now);
     assert!(!found.is_as_wanted());
@@ -40,7 +45,7 @@ fn a_run_fails_at_its_deadline_also_under_another_leader() {
         wait(&mut world, 1);
         assert_eq!(
             world.service(id).job.runs[0].error,
-            format!("timed out after 1m40s while it waited for {slots}")
+            format!("timed out after 1m40s, with unfinished work in {slots}")
         );
         world.fail_over();
         wait(&mut world, 600);
@@ -52,7 +57,7 @@ fn a_run_fails_at_its_deadline_also_under_another_leader() {
         assert_trouble(&world, id, JobFault::Failed, "timed out");
         world.fates.insert("web:1".into(), Fate::Completes);
         world.run();
-        assert_eq!(fault(&world, id), None);
+        assert!(world.problems().is_empty());
     }
 }
 

@@ -152,6 +152,7 @@ fn a_backup_is_due_until_it_has_succeeded_and_failures_back_off() {
     assert_eq!(site.faults(), []);
     site.wait(3 * HOUR + 1);
     assert_eq!(site.faults(), [BackupFault::Late]);
+    assert_eq!(site.world.problems(), ["backup", "backup:db"]);
 
     for pause in [30, 60, 120] {
         site.finish(0, Some("the disk is full"));
@@ -163,6 +164,7 @@ fn a_backup_is_due_until_it_has_succeeded_and_failures_back_off() {
     }
     site.finish(0, None);
     assert_eq!((site.due(), site.faults()), (vec![], vec![]));
+    assert!(site.world.problems().is_empty());
 
     site.wait(24 * HOUR);
     assert!(site.due().contains(&"Prune cluster".to_owned()));
@@ -254,7 +256,10 @@ fn standbys_lie_in_other_zones_and_are_replaced_only_after_a_while() {
     site.world.update(db, |spec| spec.backup.copies = 4);
     site.review();
     assert_eq!(site.standbys(), [2, 4]);
-    assert!(site.faults().contains(&BackupFault::Standby));
+    assert!(site.world.problems().contains(&"standby:db".to_owned()));
+    site.world.update(db, |spec| spec.backup.copies = 0);
+    site.review();
+    assert!(!site.faults().contains(&BackupFault::Standby));
 }
 
 #[test]
@@ -339,10 +344,7 @@ fn a_new_site_runs_no_job_and_starts_no_task_without_its_data() {
     site.waits(db, "shoal backup restore --all");
     assert_eq!(site.due(), [""; 0]);
     assert_eq!(site.world.store.tasks_of_service(job).count(), 0);
-    assert_eq!(
-        BackupTrouble::all(&site.world.store)[0].fault,
-        BackupFault::Unconfirmed
-    );
+    assert!(site.world.problems().contains(&"unconfirmed".to_owned()));
 
     let awaited = restore::awaited(&site.world.store).concat();
     assert_eq!(
@@ -362,7 +364,22 @@ fn a_new_site_runs_no_job_and_starts_no_task_without_its_data() {
     site.order(BackupRequest::Confirm);
     site.review();
     assert_eq!(site.world.store.tasks_of_service(job).count(), 1);
+    assert!(!site.world.problems().contains(&"unconfirmed".to_owned()));
     assert!(site.due().contains(&"Backup db.1".to_owned()));
+}
+
+#[test]
+fn backups_beside_their_data_are_a_problem_until_the_target_is_elsewhere() {
+    let (mut site, _) = Site::protecting(saved(single("db")));
+    for (number, expected) in [(1, &["backup-node:db"][..]), (2, &[])] {
+        let mut cluster = (**site.world.store.cluster().unwrap()).clone();
+        cluster.backup_targets.get_mut("shelf").unwrap().location = Location::Folder {
+            path: "/shelf".into(),
+            node: Some(node(number)),
+        };
+        site.world.apply(&[crate::change::Change::update(cluster)]);
+        assert_eq!(site.world.problems(), expected);
+    }
 }
 
 fn snapshot(site: &Site, day: i64, id: VolumeId, bytes: u64) -> Snapshot {

@@ -7,7 +7,7 @@ use shoal_proto::object::Service;
 
 use super::{settings, steered_event, story};
 use crate::diagnosis::{Diagnosis, Kind, Severity};
-use crate::health::{Condition, ServiceHealth};
+use crate::health::{Condition, ServiceHealth, TaskHealth};
 use crate::testing::World;
 
 fn check(world: &World, service: &Arc<Service>) {
@@ -21,12 +21,15 @@ fn check(world: &World, service: &Arc<Service>) {
     );
     let finds = |kind| troubles.iter().any(|one| one.kind == kind);
 
-    let is_complete = diagnosis.summary == format!("{0} of {0} tasks running", rated.tasks.desired);
+    let tasks = TaskHealth::of(&world.store, service, world.now);
+    let wanted = tasks.needed + tasks.done.len() as u64;
+    let is_complete = diagnosis.summary == format!("{} of {wanted} tasks running", tasks.needed);
     let has_given_up_nodes = service.spec.mode.is_global() && finds(Kind::NoRestart);
     let is_serving = is_complete || has_given_up_nodes;
 
     let agrees = match rated.health.condition {
         Condition::Healthy => is_serving && troubles.iter().all(|one| !one.tasks.is_empty()),
+        Condition::Completed => diagnosis.is_as_wanted(),
         Condition::Stopped => is_complete,
         Condition::Restarting => is_serving,
         Condition::Down => diagnosis.summary.starts_with("0 of") && !diagnosis.is_as_wanted(),
@@ -34,7 +37,9 @@ fn check(world: &World, service: &Arc<Service>) {
         Condition::Canary => finds(Kind::Canary),
         Condition::UpdateHeld | Condition::UpdateFailed => finds(Kind::UpdatePaused),
         Condition::Updating => finds(Kind::Updating),
-        Condition::RollingBack => finds(Kind::Updating) || finds(Kind::RolledBack),
+        Condition::RollingBack | Condition::UpdateStuck => {
+            finds(Kind::Updating) || finds(Kind::RolledBack)
+        }
         Condition::RolledBack => is_serving && finds(Kind::RolledBack),
         _ => false,
     };

@@ -24,6 +24,8 @@ use shoal_proto::object::{
     NodeDescription, OtherCopy, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
     Usage, User, UserCa, Volume,
 };
+use shoal_proto::problem::ProblemRecord;
+use shoal_proto::receiver::{Message, Receiver};
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::route::{RoutingSpec, parse_routes};
 use shoal_proto::spec::VolumeAffinity;
@@ -275,6 +277,18 @@ fn certificate() -> Object {
     })
 }
 
+fn receiver() -> Object {
+    let message = Message {
+        entries: vec![Default::default()],
+        ..Message::default()
+    };
+    Object::from(Receiver {
+        outbox: vec![Arc::new(message)],
+        outage: Some(Default::default()),
+        ..Receiver::default()
+    })
+}
+
 fn volume() -> Object {
     let mut volume = Volume::default();
     volume.set_usage(&"db".into(), 1, Some(Usage::Vacated(2)));
@@ -316,6 +330,9 @@ fn encoded(level: u32) -> String {
     }
     if Feature::Routes.is_in(level) {
         objects.push(certificate());
+    }
+    if Feature::Problems.is_in(level) {
+        objects.extend([ProblemRecord::default().into(), receiver()]);
     }
 
     let mut lines = String::new();

@@ -65,6 +65,8 @@ impl Restrict for Object {
             | Self::KeptImage(_)
             | Self::Volume(_)
             | Self::Protection(_)
+            | Self::ProblemRecord(_)
+            | Self::Receiver(_)
             | Self::Certificate(_) => {}
             Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),

@@ -15,7 +15,8 @@ const OTHERS: u64 = 20;
 const OWN_NODES: u64 = 10;
 const TASKS: &str = r#"/tasks?filters={"service":["shop_web"],"desired-state":["running"]}"#;
 
-const READS: [(&str, &str); 6] = [
+const READS: [(&str, &str); 7] = [
+    ("problems", "/shoal/v1/problems"),
     ("service ls", "/services?status=true"),
     ("service ps", r#"/tasks?filters={"service":["shop_web"]}"#),
     (

@@ -1,0 +1,187 @@
+//! The leader's loop that calls the receivers. Each has a task of its own, so a slow one delays no other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use http::HeaderMap;
+use http::header::RETRY_AFTER;
+use reqwest::Url;
+use shoal_engine::Engine;
+use shoal_manager::ManagerHandle;
+use shoal_manager_core::problems::receivers::is_due;
+use shoal_manager_core::store::Store;
+use shoal_node::control::NodeControl;
+use shoal_proto::control::ControlRequest;
+use shoal_proto::error::{Failure, chain};
+use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
+use shoal_proto::time::Timestamp;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::request::Letter;
+use crate::admission::send_own;
+
+/// Slack takes one message in a second.
+const PERIOD: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const LONGEST_URL: usize = 2048;
+
+/// Checks the URL of a new receiver, and returns the form that its host suggests. No error repeats the URL.
+pub fn form_of(url: &str) -> Result<Form, Failure> {
+    let invalid = |reason: &str| Failure::invalid(format!("invalid URL of a receiver: {reason}"));
+    if url.len() > LONGEST_URL {
+        return Err(invalid(&format!("it is longer than {LONGEST_URL} bytes")));
+    }
+    if url.contains(char::is_whitespace) {
+        return Err(invalid("it has a space or a line break"));
+    }
+    let url = Url::parse(url).ok();
+    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or_else(|| invalid("expected https://HOST/PATH or http://HOST/PATH"))?;
+
+    Ok(match url.host_str().unwrap_or_default() {
+        "hooks.slack.com" => Form::Slack,
+        "discord.com" | "discordapp.com" | "ptb.discord.com" | "canary.discord.com" => {
+            Form::Discord
+        }
+        host if host.starts_with("ntfy.") => Form::Ntfy,
+        _ => Form::Json,
+    })
+}
+
+/// Runs until the caller drops the future.
+pub async fn run(engine: Engine, node: Arc<dyn NodeControl>) {
+    let mut running = BTreeMap::<String, AbortOnDropHandle<()>>::new();
+    loop {
+        sleep(PERIOD).await;
+        running.retain(|_, attempt| !attempt.is_finished());
+        let Some(leader) = node.manager().filter(ManagerHandle::is_leader) else {
+            continue;
+        };
+
+        let store = leader.local();
+        let due = |one: &&Arc<Receiver>| is_due(&store, one, leader.now());
+        for receiver in store.receivers().filter(due) {
+            let name = &receiver.name;
+            running.entry(name.clone()).or_insert_with(|| {
+                let attempt = attempt(engine.clone(), leader.clone(), name.clone());
+                AbortOnDropHandle::new(tokio::spawn(attempt))
+            });
+        }
+    }
+}
+
+async fn attempt(engine: Engine, manager: ManagerHandle, name: String) {
+    // A leader without its majority must send nothing, least of all a heartbeat.
+    let Ok(store) = manager.read().await else {
+        return;
+    };
+    let is_wanted =
+        |one: &&Arc<Receiver>| manager.is_leader() && is_due(&store, one, manager.now());
+    let Some(receiver) = store.receiver(&name).filter(is_wanted) else {
+        return;
+    };
+
+    let message = receiver.outbox.first().map(Arc::as_ref);
+    let result = call(&engine, &store, receiver, message, manager.now()).await;
+    match (&result, &receiver.outage) {
+        (Err(refusal), None) => tracing::warn!(name, refusal.reason, "cannot tell a receiver"),
+        (Ok(()), Some(_)) => tracing::info!(name, "a receiver answers again"),
+        _ => {}
+    }
+
+    // Without the stored result, the next attempt would follow at once, and repeat the message.
+    let report = ControlRequest::Receivers(ReceiverRequest::Report {
+        name,
+        added_at: receiver.meta.created_at,
+        message: message.map(|message| message.number),
+        result,
+    });
+    while send_own(&manager, report.clone()).await.is_err() && manager.is_leader() {
+        sleep(PERIOD).await;
+    }
+}
+
+/// Makes one request. Without a message, it is a heartbeat or a test.
+pub async fn call(
+    engine: &Engine,
+    store: &Store,
+    receiver: &Receiver,
+    message: Option<&Message>,
+    now: Timestamp,
+) -> Result<(), Refusal> {
+    let refusal = |reason| Refusal {
+        reason,
+        retry_after: Duration::ZERO,
+    };
+    // After a redirect, the request would arrive without its body, and yet succeed.
+    let client = engine.registry().web_client_without_redirects();
+    let client = client.map_err(|failure| refusal(failure.message))?;
+
+    let letter = Letter {
+        cluster: store.cluster().map(|one| one.id).unwrap_or_default(),
+        receiver,
+        message,
+    };
+    let request = letter.request(&client).timeout(TIMEOUT);
+    let answer = request.send().await;
+    let answer = answer.map_err(|error| refusal(chain(&error.without_url())))?;
+    match answer.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(Refusal {
+            reason: format!("the server has answered {status}"),
+            retry_after: retry_after(answer.headers(), now).unwrap_or_default(),
+        }),
+    }
+}
+
+/// The header has a date or a number of seconds. Discord's numbers can have a fraction.
+fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if let Ok(seconds) = text.parse() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+    let date = httpdate::parse_http_date(text).ok()?;
+    let time = Timestamp::ZERO.after(date.duration_since(UNIX_EPOCH).ok()?);
+    Some(time.since(now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_suggests_the_form_and_no_error_repeats_the_url() {
+        for (url, expected) in [
+            ("https://hooks.slack.com/services/x", Form::Slack),
+            ("https://discord.com/api/webhooks/1/x", Form::Discord),
+            ("https://ntfy.sh/x", Form::Ntfy),
+            ("http://hooks.slack.com.example.test/x", Form::Json),
+        ] {
+            assert_eq!(form_of(url).unwrap(), expected, "{url}");
+        }
+        for url in [
+            "hunter2",
+            "ftp://a.test/hunter2",
+            "https://a.test/hunter2 x",
+        ] {
+            assert!(!form_of(url).unwrap_err().message.contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn retry_after_is_a_number_or_a_date() {
+        for (text, expected_ms) in [
+            ("120", Some(120_000)),
+            ("1.5", Some(1_500)),
+            ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50_000)),
+            ("-1", None),
+            ("soon", None),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]);
+            let found = retry_after(&headers, Timestamp::from_seconds(10));
+            assert_eq!(found, expected_ms.map(Duration::from_millis), "{text}");
+        }
+    }
+}
