@@ -5,7 +5,7 @@
 //! | `GET /`, `GET /FILE` | the files below `web` | no |
 //! | `POST /session` | trades the code of a link for the token | no |
 //! | `/api/PATH` | one of the API's routes in `routes.rs` | yes |
-//! | `GET /stream/PATH` | events, logs or a terminal, as a websocket | yes |
+//! | `GET /stream/PATH` | events, logs, a terminal or the run of a backup, as a websocket | yes |
 //! | `POST /edit` | an [`Edit`] | yes |
 //!
 //! ## Design notes

@@ -1,5 +1,5 @@
 //! The routes of the API that the pages may use. The context can have the rights of root, so a
-//! page gets no others: it cannot fetch a backup or create a container.
+//! page gets no others: it cannot download a backup or create a container.
 
 use http::{Method, StatusCode};
 use serde_json::json;
@@ -11,11 +11,14 @@ const READS: &[&str] = &[
     "/nodes/*",
     "/services/*",
     "/shoal/v1/audit",
+    "/shoal/v1/backups",
+    "/shoal/v1/doctor",
     "/shoal/v1/exposure",
     "/shoal/v1/nodes/*/drain",
     "/shoal/v1/nodes/*/tasks",
     "/shoal/v1/nodes/*/usage",
     "/shoal/v1/nodes/*/volumes",
+    "/shoal/v1/problems",
     "/shoal/v1/routes",
     "/shoal/v1/services/*/history",
     "/shoal/v1/services/*/tasks",
@@ -25,6 +28,7 @@ const READS: &[&str] = &[
     "/shoal/v1/stacks/*/history",
     "/shoal/v1/summary",
     "/shoal/v1/tasks/*/exec/*/json",
+    "/shoal/v1/usage/nodes",
     "/shoal/v1/volumes",
     "/shoal/v1/whoami",
 ];
@@ -32,16 +36,23 @@ const READS: &[&str] = &[
 const CHANGES: &[&str] = &[
     "/shoal/v1/join-tokens",
     "/shoal/v1/nodes/*/drain",
+    "/shoal/v1/problems/mute",
     "/shoal/v1/services/*/pause",
     "/shoal/v1/services/*/promote",
+    "/shoal/v1/services/*/restart",
     "/shoal/v1/services/*/resume",
     "/shoal/v1/services/*/rollback",
+    "/shoal/v1/services/*/run",
     "/shoal/v1/stacks/*/rollback",
     "/shoal/v1/tasks/*/exec",
     "/shoal/v1/tasks/*/exec/*/resize",
+    "/shoal/v1/volumes/*/cancel",
+    "/shoal/v1/volumes/*/move",
 ];
 
 const STREAMS: &[&str] = &["/events", "/services/*/logs"];
+/// Changes that tell their progress, and may take hours.
+const LONG_CHANGES: &[&str] = &["/shoal/v1/services/*/backup"];
 const TERMINAL: &str = "/shoal/v1/tasks/*/exec/*/start";
 
 /// Returns the call for a plain request, still without a body.
@@ -62,7 +73,8 @@ pub(crate) fn stream(target: &str) -> Result<Call, Error> {
             is_upgrade: true,
             ..start
         }),
-        Err(_) => call(STREAMS, &Method::GET, target),
+        Err(_) => call(LONG_CHANGES, &Method::POST, target)
+            .or_else(|_| call(STREAMS, &Method::GET, target)),
     }
 }
 
@@ -116,10 +128,18 @@ mod tests {
             (Method::GET, "/services/web/logs"),
             (Method::POST, "/services/create"),
             (Method::POST, "/swarm/backup?/shoal/v1/join-tokens"),
+            (Method::POST, "/shoal/v1/volumes/data/restore"),
             (Method::DELETE, "/services/web"),
         ] {
             assert!(request(&method, target).is_err(), "{method} {target}");
         }
+    }
+
+    #[test]
+    fn a_backup_is_a_change_without_input() {
+        let backup = stream("/shoal/v1/services/db/backup").unwrap();
+        assert_eq!((backup.method, backup.is_upgrade), (Method::POST, false));
+        assert_eq!(stream("/services/db/logs").unwrap().method, Method::GET);
     }
 
     #[test]

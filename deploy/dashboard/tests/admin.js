@@ -12,21 +12,27 @@ const specOfWeb = (member) => shoal(`service inspect --format {{.Spec.${member}}
 await withDashboard(async ({ nextLink, open }) => {
   const link = await nextLink();
   const page = await open(link);
-  await see(card(page, "Needs attention"), "stuck");
+  await see(card(page, "Problems"), "stuck");
   assert.doesNotMatch(page.url(), /code=/);
 
   const second = await open(link);
   await see(second, "Open a new link");
   await second.goto(await nextLink());
-  await see(second, "Needs attention");
+  await see(card(second, "Problems"), "stuck");
   await second.close();
 
+  await mutesAProblem(page);
+  await showsTheUseOfNodes(page);
   await markupStaysText(page);
   await scalesByKeyboard(page);
   await usesTheTerminalOnAnotherNode(page);
   await promotesAndRollsBack(page);
   await showsARoute(page);
   await drainsAndActivates(page);
+  await movesAndSavesAVolume(page);
+  await restartsAService(page);
+  await runsAJob(page);
+  await asksTheDoctor(page);
   await makesAJoinToken(page);
   await everyPageFitsAPhone(page);
   await showsALostConnection(page);
@@ -36,6 +42,36 @@ await withDashboard(async ({ nextLink, open }) => {
 async function confirm(page, verb) {
   await press(page.getByRole("dialog"), verb);
   await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+/** @param {Page} page */
+async function mutesAProblem(page) {
+  const count = page.getByRole("link", { name: "Overview" }).getByTitle("Problems");
+  const verdict = page.getByText("The cluster has no problems");
+  await see(count, /^1$/);
+  assert.equal(await verdict.count(), 0);
+
+  await press(card(page, "Problems"), "Mute");
+  await page.getByLabel("Duration").selectOption("8 hours");
+  await confirm(page, "Mute");
+  await see(card(page, "Muted problems"), "stuck");
+  await verdict.waitFor();
+  assert.equal(await count.count(), 0);
+
+  await press(card(page, "Muted problems"), "Unmute");
+  await confirm(page, "Unmute");
+  await see(card(page, "Problems"), "stuck");
+  assert.equal(await verdict.count(), 0);
+}
+
+/** @param {Page} page */
+async function showsTheUseOfNodes(page) {
+  const share = /^[1-9]\d*%$/;
+  await see(card(page, "Memory in use"), share);
+  await see(card(page, "Memory in use"), "% reserved");
+
+  await visit(page, "nodes");
+  await see(page.locator('[data-label="Disk in use"]'), /\d% of/);
 }
 
 /** @param {Page} page */
@@ -122,6 +158,85 @@ async function drainsAndActivates(page) {
 }
 
 /** @param {Page} page */
+async function movesAndSavesAVolume(page) {
+  await visit(page, "services/db");
+  await card(page, "Settings").getByRole("link", { name: "rows" }).click();
+
+  shoal("swarm update --volume-bandwidth 10kbit");
+  await press(page, "Move");
+  await confirm(page, "Move");
+  await card(page, "Move to w1").waitFor();
+  await press(page, "Cancel the move");
+  await confirm(page, "Cancel the move");
+
+  shoal("swarm update --volume-bandwidth none");
+  await press(page, "Move");
+  await confirm(page, "Move");
+  await see(page, "On w1, used by db");
+  assert.equal(shoal("volume ls --cluster --format {{.Node}}"), "w1");
+
+  await press(page, "Back up now");
+  await press(page.getByRole("dialog"), "Back up");
+  await see(page.getByRole("alert"), "nothing to back up");
+
+  shoal("service update -d --backup shelf db");
+  await press(page.getByRole("dialog"), "Back up");
+  await see(page.getByRole("dialog"), /db\.1: saved .* to shelf/);
+  await confirm(page, "Close");
+  await see(card(page, "Backups"), "shelf");
+
+  shoal("service update -d --volume-copies 1 db");
+  await see(card(page, "Standby copies"), "m1");
+}
+
+/** @param {Page} page */
+async function restartsAService(page) {
+  const task = () => shoal("service ps -q --filter desired-state=running db");
+  const before = task();
+
+  await visit(page, "services/db");
+  await see(card(page, "Settings"), "password at /run/secrets/password");
+  await see(card(page, "Settings"), "64 MiB of memory");
+  await press(page, "Restart");
+  await confirm(page, "Restart");
+  await see(card(page, "Rollout"), "update completed");
+  assert.notEqual(task(), before);
+
+  await visit(page, "services/db/history");
+  await see(page.getByRole("row", { name: "Restart" }), "unix:0");
+  await see(page.getByRole("insertion"), "shelf");
+}
+
+/** @param {Page} page */
+async function runsAJob(page) {
+  const job = "--mode replicated-job --schedule @yearly --stop-signal KILL";
+  shoal(`service create -d --name report ${job} page:1 sleep 3600`);
+  await visit(page, "services/report");
+  await see(card(page, "Next run"), /^In \d/);
+  await press(page, "Run now");
+  await confirm(page, "Run");
+  await see(card(page, "Last runs"), "Running");
+  await see(page.locator(".page-header"), "Running");
+
+  shoal("service update -d --args true report");
+  await press(page, "Run now");
+  await confirm(page, "Stop and run again");
+  await see(card(page, "Last runs"), "Replaced");
+  await see(card(page, "Last runs"), "Completed");
+}
+
+/** @param {Page} page */
+async function asksTheDoctor(page) {
+  await page.getByRole("link", { name: "Doctor" }).click();
+  await see(page, "2 nodes checked");
+  await see(page, "Restarts tasks");
+
+  const answer = page.waitForResponse("**/doctor");
+  await press(page, "Check again");
+  assert.ok((await answer).ok());
+}
+
+/** @param {Page} page */
 async function makesAJoinToken(page) {
   await visit(page, "nodes");
   await press(page, "Add a node");
@@ -149,17 +264,20 @@ async function showsARoute(page) {
 async function everyPageFitsAPhone(page) {
   const width = 375;
   const contents = {
-    overview: card(page, "Recent changes").getByText("availability"),
+    overview: card(page, "Recent changes").getByText("Job report"),
     services: card(page, "All services"),
     "services/stuck": card(page, "Diagnosis").getByText("constraint"),
     "services/web": card(page, "Memory").locator("canvas"),
+    "services/report": card(page, "Last runs").getByText("Completed"),
     "services/web/history": card(page, "Revisions").getByText("page:2"),
     [`stacks/${encodeURIComponent(MARKUP)}`]: card(page, "Services").getByText("stuck"),
     routes: card(page, "All routes").getByText("site.test"),
     nodes: card(page, "All nodes"),
     [`nodes/${shoal("node ls -q --filter name=w1")}`]: card(page, "Memory in use"),
     volumes: card(page, "All volumes").getByText("rows"),
-    events: card(page, "Latest events").getByText("Task running"),
+    "volumes/rows": card(page, "Backups").getByText("shelf"),
+    doctor: page.getByRole("article"),
+    events: card(page, "Latest events").getByText("Task report.1 completed on"),
     audit: card(page, "Latest entries").getByText("drain"),
   };
 
@@ -182,5 +300,5 @@ async function showsALostConnection(page) {
   shoal("lab start --name dashboard m1");
   await see(page, /^Live$/);
   shoal("service scale -d stuck=0");
-  await see(page, "replicas: 1 → 0");
+  await see(page, "Service stuck was scaled from 1 to 0 replicas.");
 }

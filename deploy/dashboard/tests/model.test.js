@@ -1,12 +1,13 @@
-/** @import { Node, Service } from "../web/api/types" */
+/** @import { Node, Problem, Service } from "../web/api/types" */
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { describeAttributes } from "../web/model/changes.js";
-import { abridged, bytes } from "../web/model/format.js";
+import { abridged, bytes, span } from "../web/model/format.js";
 import { concerns, healthOf, volumeHealth } from "../web/model/health.js";
 import { Lines } from "../web/model/lines.js";
 import { LogDecoder } from "../web/model/log.js";
+import { ofSection, pathOf, unlisted } from "../web/model/problems.js";
 import { Tail } from "../web/model/tail.js";
+import { RESOURCES, amountOf, load } from "../web/model/usage.js";
 
 /** @type {Service} */
 const SERVICE = {
@@ -19,6 +20,7 @@ const SERVICE = {
   DesiredTasks: 2,
   CompletedTasks: 0,
   Update: null,
+  RunState: null,
   Error: null,
 };
 
@@ -58,6 +60,60 @@ test("the worst concern comes first, and a drained node is none", () => {
   assert.deepEqual(names, ["w9", "w10", "full", "draining"]);
 });
 
+test("a muted problem does not count, and its object is not shown twice", () => {
+  /** @type {(Kind: string, Name: string, MutedUntil?: string | null) => Problem} */
+  const problem = (Kind, Name, MutedUntil = null) => ({
+    ID: `some:${Name}`,
+    Kind: "some",
+    Urgency: "bad",
+    Object: { Kind, Name },
+    Since: null,
+    Cause: "",
+    Next: "",
+    MutedUntil,
+  });
+  const all = [
+    problem("service", "web", "2030-01-01T00:00:00Z"),
+    problem("node", "db"),
+    problem("host", "a.test"),
+    problem("cluster", ""),
+  ];
+  const counts = ["overview", "services", "nodes", "routes"].map(
+    (one) => ofSection(all, one).length,
+  );
+  assert.deepEqual(counts, [3, 0, 1, 1]);
+  assert.deepEqual(
+    all.map((one) => pathOf(one.Object).join("/")),
+    ["services/web", "nodes/db", "routes", ""],
+  );
+
+  /** @type {Service[]} */
+  const Services = ["web", "db"].map((Name) => ({
+    ...SERVICE,
+    Name,
+    Health: { State: "down", Urgency: "bad" },
+  }));
+  const others = unlisted(concerns({ Nodes: [], Services }, []), all);
+  assert.deepEqual(
+    others.map((one) => one.Name),
+    ["db"],
+  );
+});
+
+test("a node that has not answered is unknown, and not idle", () => {
+  const node = { ...NODE, NanoCpus: { Total: 4e9, Reserved: 1e9 } };
+  const silent = { Total: 4, Reserved: 1, Used: null };
+  const answer = { ID: "n", Cpus: silent, MemoryBytes: silent, DiskBytes: silent };
+  for (const resource of RESOURCES) {
+    assert.equal(load(resource, [amountOf(resource, node, undefined)]).used, undefined);
+    assert.equal(load(resource, [amountOf(resource, node, answer)]).used, undefined);
+  }
+
+  const both = load("CPU", [amountOf("CPU", node, answer), { Total: 4, Reserved: 0, Used: 4 }]);
+  assert.deepEqual(both, { used: 1, reserved: 0.125, total: "4 cores", isNearlyFull: true });
+  assert.equal(load("CPU", [{ ...silent, Used: 0 }]).used, 0);
+});
+
 test("a log may be cut at any byte, with or without frames", () => {
   const time = "2026-01-02T03:04:05Z";
   const line = Buffer.from(`${time} a=b,com.docker.swarm.task.id=t1  \x1b[31mgrün\x1b[0m\r\n`);
@@ -84,9 +140,9 @@ test("endless lines and streams are bounded", async () => {
   assert.deepEqual(kept, [2, 3]);
 });
 
-test("an event pairs old and new values", () => {
-  const attributes = { name: "web", "image.new": "a:2@sha256:ff", "image.old": "a:1", node: "w1" };
-  assert.equal(describeAttributes(attributes), "image: a:1 → a:2 · node: w1");
+test("a length of time has two units at most", () => {
+  const texts = [-3, 0.2, 59.7, 61, 3605, 90_061].map(span);
+  assert.deepEqual(texts, ["0 s", "0 s", "1 min", "1 min 1 s", "1 h", "1 d 1 h"]);
 });
 
 test("sizes have three digits and a binary unit", () => {

@@ -1,5 +1,6 @@
 // A viewer sees the cluster of tests/tests/live/dashboard.rs, and the daemon refuses every change.
 
+import assert from "node:assert/strict";
 import { card, press, see, visit, withDashboard } from "./browser.js";
 
 await withDashboard(async ({ nextLink, open }) => {
@@ -13,6 +14,9 @@ await withDashboard(async ({ nextLink, open }) => {
     await see(dialog.getByRole("alert"), "viewer");
     await press(dialog, "Cancel");
   }
+
+  await see(card(page, "Problems"), "stuck");
+  assert.equal(await page.getByRole("button", { name: "Mute" }).count(), 0);
 
   await card(page, "Nodes").getByText("w1").click();
   await press(page, "Drain");
@@ -31,8 +35,29 @@ await withDashboard(async ({ nextLink, open }) => {
   await dialog.getByRole("combobox").waitFor();
   await isRefused("Roll back");
 
-  await visit(page, "audit");
-  await see(page.getByRole("alert"), "viewer");
+  await press(page, "Restart");
+  await isRefused("Restart");
+
+  await visit(page, "services/web/history");
+  await see(card(page, "Revisions"), /^Hidden$/);
+  assert.doesNotMatch(await card(page, "Revisions").innerText(), /unix:0/);
+
+  await visit(page, "services/report");
+  await press(page, "Run now");
+  await isRefused("Run");
+
+  await visit(page, "volumes/rows");
+  await see(page, "A viewer may not list backups");
+  await press(page, "Move");
+  await isRefused("Move");
+  await press(page, "Back up now");
+  await isRefused("Back up");
+
+  for (const name of ["Doctor", "Audit"]) {
+    await page.getByRole("link", { name }).click();
+    await page.getByRole("heading", { name }).waitFor();
+    await see(page.getByRole("alert"), "viewer");
+  }
 
   await visit(page, "services/web/terminal");
   await press(page, "Connect");

@@ -1,22 +1,26 @@
 // The navigation and the state of the connection, which surround every page.
 
-/** @import { Caller, Summary } from "./api/types" */
+/** @import { Caller, Problem, Summary } from "./api/types" */
+/** @import { Resource } from "./api/resource.js" */
 /** @import { View } from "./parts/html.js" */
 import { useEffect } from "preact/hooks";
 import { objectFeed, taskFeed } from "./api/events.js";
 import { useResource } from "./api/resource.js";
 import { capitalized, count } from "./model/format.js";
-import { concerns, isProblem } from "./model/health.js";
+import { healthOf, urgentFirst } from "./model/health.js";
+import { ofSection } from "./model/problems.js";
 import { AuditPage } from "./pages/audit.js";
+import { DoctorPage } from "./pages/doctor.js";
 import { EventsPage } from "./pages/events.js";
 import { NodePage } from "./pages/node.js";
-import { nodesPage } from "./pages/nodes.js";
+import { NodesPage } from "./pages/nodes.js";
 import { OverviewPage } from "./pages/overview.js";
 import { RoutesPage } from "./pages/routes.js";
 import { SecurityPage } from "./pages/security.js";
 import { ServicePage } from "./pages/service.js";
 import { servicesPage } from "./pages/services.js";
 import { StacksPage } from "./pages/stacks.js";
+import { VolumePage } from "./pages/volume.js";
 import { VolumesPage } from "./pages/volumes.js";
 import { href, loaded, notFound } from "./parts/basics.js";
 import { Dialogs } from "./parts/dialog.js";
@@ -32,10 +36,20 @@ const SECTIONS = [
   "nodes",
   "volumes",
   "security",
+  "doctor",
   "events",
   "audit",
 ];
 const CALLER_PAUSE_MS = 60_000;
+
+/** No event announces a problem, so the two times add up to the period of a poll. */
+const PROBLEMS_PAUSE_MS = 1000;
+const PROBLEMS_QUIET_MS = 4000;
+
+/**
+ * The data that the frame reads for all pages. `role` is absent until the daemon has told it.
+ * @typedef {{summary: Summary, problems: Resource<Problem[]>, role?: string}} Cluster
+ */
 
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
 
@@ -43,13 +57,15 @@ const focusPage = () => document.querySelector("main")?.focus({ preventScroll: t
 export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
   const summary = useResource("/shoal/v1/summary");
   const caller = useResource("/shoal/v1/whoami", "", CALLER_PAUSE_MS).data;
+  const problems = useResource("/shoal/v1/problems", "", PROBLEMS_PAUSE_MS, PROBLEMS_QUIET_MS);
   const interrupted = objectFeed.interruption.use();
   const outage = summary.error ?? interrupted;
 
   useEffect(() => objectFeed.follow(), []);
   useEffect(() => taskFeed.follow(), []);
   useEffect(() => {
-    document.title = `${document.querySelector("h1")?.textContent ?? "Dashboard"} · Shoal`;
+    const title = document.querySelector("h1")?.textContent ?? (id || "Dashboard");
+    document.title = `${title} · Shoal`;
     scrollTo(0, 0);
     if (!document.activeElement?.closest("main, dialog")) focusPage();
   }, [section, id, Boolean(summary.data)]);
@@ -58,7 +74,7 @@ export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
     <button class="skip" onClick=${focusPage}>Skip to the content</button>
     <aside class="sidebar">
       <a class="brand" href="#/"><img src="/logo.svg" alt="" width="28" height="28" />Shoal</a>
-      <nav aria-label="Main">${navigation(section, summary.data)}</nav>
+      <nav aria-label="Main">${navigation(section, problems.data ?? [])}</nav>
       <footer>
         ${caller && identity(caller)}
         <span class="key ${outage ? "bad" : "good"}">${outage ? "Offline" : "Live"}</span>
@@ -67,18 +83,18 @@ export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
     <div class="content">
       ${outage && summary.data && outageBanner(outage)}
       <main key="${section}/${id}" tabindex="-1">
-        ${loaded(summary, (data) => page(data, section, id, tab))}
+        ${loaded(summary, (data) => page({ summary: data, problems, role: caller?.Role }, section, id, tab))}
       </main>
     </div>
     ${h(Dialogs, { isViewer: caller?.Role === "viewer" })}
   `;
 }
 
-/** @type {(summary: Summary, section: string, id: string, tab: string) => View} */
-function page(summary, section, id, tab) {
+/** @type {(cluster: Cluster, section: string, id: string, tab: string) => View} */
+function page({ summary, problems, role }, section, id, tab) {
   switch (section) {
     case "overview":
-      return h(OverviewPage, { summary });
+      return h(OverviewPage, { summary, problems, isAdmin: role === "admin" });
     case "services": {
       if (!id) return servicesPage(summary.Services);
       const service = summary.Services.find((one) => one.Name === id || one.ID === id);
@@ -89,16 +105,21 @@ function page(summary, section, id, tab) {
     case "routes":
       return h(RoutesPage, null);
     case "nodes": {
-      if (!id) return nodesPage(summary.Nodes);
-      const node = summary.Nodes.find((one) => one.ID === id);
-      return node ? h(NodePage, { node }) : notFound("node", id);
+      if (!id) return h(NodesPage, { nodes: summary.Nodes });
+      // A problem names its node. If a machine has joined anew, the problem is that of its lost namesake.
+      const named = summary.Nodes.filter((one) => one.ID === id || one.Name === id);
+      const [node] = urgentFirst(named, healthOf);
+      return node ? h(NodePage, { key: node.ID, node }) : notFound("node", id);
     }
     case "volumes":
-      return h(VolumesPage, null);
+      if (!id) return h(VolumesPage, null);
+      return h(VolumePage, { name: id, id: tab, nodes: summary.Nodes, role });
     case "security":
       return h(SecurityPage, null);
+    case "doctor":
+      return h(DoctorPage, null);
     case "events":
-      return h(EventsPage, null);
+      return h(EventsPage, { nodes: summary.Nodes });
     case "audit":
       return h(AuditPage, null);
     default:
@@ -106,15 +127,14 @@ function page(summary, section, id, tab) {
   }
 }
 
-/** @type {(current: string, summary?: Summary) => View} */
-function navigation(current, summary) {
-  const problems = summary ? concerns(summary, []).filter((one) => isProblem(one.health)) : [];
-
+/** @type {(current: string, problems: Problem[]) => View} */
+function navigation(current, problems) {
   return SECTIONS.map((section) => {
-    const own = problems.filter((problem) => `${problem.kind}s` === section).length;
+    const own = ofSection(problems, section);
+    const tone = own.some((problem) => problem.Urgency === "bad") ? "bad" : "warn";
     return html`<a href=${href(section)} aria-current=${section === current ? "page" : null}>
       ${icon(section)}${capitalized(section)}
-      ${own > 0 && html`<span class="count" title="With problems">${count(own)}</span>`}
+      ${own.length > 0 && html`<span class="count ${tone}" title="Problems">${count(own.length)}</span>`}
     </a>`;
   });
 }

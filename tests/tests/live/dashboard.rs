@@ -24,12 +24,15 @@ fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
     let flags = format!("--constraint node.labels.gpu==yes -l com.docker.stack.namespace={MARKUP}");
     lab.service("m1", "stuck", &flags, &["true"])?;
     crate::volumes::until_listed(&lab, "rows,w1,unused")?;
-    lab.service(
-        "m1",
-        "db",
-        "--mount src=rows,dst=/data",
-        &["sh", "-c", &script],
-    )?;
+    lab.add_shelf("--without-state")?;
+    let password = format!("{}/password", lab.dir());
+    std::fs::write(&password, "hidden")?;
+    lab.ok("m1", &format!("secret create password {password}"))?;
+    // The data makes a move last until the browser cancels it.
+    let script = format!("head -c 2000000 /dev/urandom >/data/table; {script}");
+    let flags =
+        "--mount src=rows,dst=/data --secret password --limit-memory 64m --update-monitor 1s";
+    lab.service("m1", "db", flags, &["sh", "-c", &script])?;
 
     for route in ["summary", "services/web/tasks", "nodes/w1/tasks"] {
         let answer = lab.get("m1", &format!("/shoal/v1/{route}"))?.to_string();
@@ -41,6 +44,7 @@ fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
 
     browser::run("admin.js", &command(&binary(), &["-H", &lab.socket("m1")]))?;
 
+    lab.ok("m1", "service scale -d stuck=1")?;
     let viewer = lab.user("m1", "vera", "--role viewer")?;
     let before = lab.get("m1", "/services/web")?;
     browser::run("viewer.js", &viewer.command(&binary(), &[]))?;

@@ -30,6 +30,12 @@ export async function signIn(code) {
 /** @param {string} path */
 export const get = (path) => request("GET", `/api${path}`);
 
+/**
+ * Reads a route for which the daemon has to work, and so waits as long as for a change.
+ * @param {string} path
+ */
+export const getSlow = (path) => request("GET", `/api${path}`, undefined, TIMEOUT_MS.POST);
+
 /** @type {(path: string, body?: object | null) => Promise<any>} */
 export const post = (path, body = null) => request("POST", `/api${path}`, JSON.stringify(body));
 
@@ -39,10 +45,10 @@ export const edit = (change) => request("POST", "/edit", JSON.stringify(change))
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
-/** @type {(method: "GET" | "POST", url: string, body?: string) => Promise<any>} */
-async function request(method, url, body) {
+/** @type {(method: "GET" | "POST", url: string, body?: string, timeoutMs?: number) => Promise<any>} */
+async function request(method, url, body, timeoutMs) {
   const sent = token.value;
-  const response = await send(method, url, sent, body);
+  const response = await send(method, url, sent, body, timeoutMs);
   if (response.status === 401 && token.value === sent) token.set("");
 
   const answer = JSON.parse((await response.text()) || "null");
@@ -51,9 +57,9 @@ async function request(method, url, body) {
   return answer;
 }
 
-/** @type {(method: "GET" | "POST", url: string, secret: string, body?: string) => Promise<Response>} */
-async function send(method, url, secret, body) {
-  const signal = AbortSignal.timeout(TIMEOUT_MS[method]);
+/** @type {(method: "GET" | "POST", url: string, secret: string, body?: string, timeoutMs?: number) => Promise<Response>} */
+async function send(method, url, secret, body, timeoutMs = TIMEOUT_MS[method]) {
+  const signal = AbortSignal.timeout(timeoutMs);
   try {
     return await fetch(url, {
       method,

@@ -40,6 +40,7 @@ export interface NodeDetails {
 }
 
 export interface NodeUsage {
+  ID: string;
   Cpus: Amount;
   MemoryBytes: Amount;
   DiskBytes: Amount;
@@ -65,8 +66,64 @@ export interface Volume {
   SizeBytes: number | null;
   Standbys: { Node: string; CopiedAt: string }[];
   BackedUpAt: string;
-  Move: { DoneBytes: number; TotalBytes: number } | null;
+  Move: (Progress & { Node: string }) | null;
   MoveError: string;
+}
+
+export interface Progress {
+  DoneBytes: number;
+  TotalBytes: number;
+}
+
+export interface Backup {
+  ID: string;
+  Target: string;
+  CreatedAt: string;
+  Service: string;
+  Slot: string;
+  Volumes: string[];
+  SizeBytes: number;
+}
+
+export interface BackupEvent extends Progress {
+  Name: string;
+  Step: string;
+  Message: string;
+  Error: string;
+  IsEnd: boolean;
+}
+
+/** The object of a problem or a finding. The cluster has no name. */
+export interface Subject {
+  Kind: string;
+  Name: string;
+}
+
+export interface Problem {
+  ID: string;
+  Kind: string;
+  Urgency: "bad" | "warn";
+  Object: Subject;
+  Since: string | null;
+  Cause: string;
+  Next: string;
+  MutedUntil: string | null;
+}
+
+export interface DoctorFinding {
+  Check: string;
+  Severity: "error" | "warning" | "note";
+  Message: string;
+  Object: Subject;
+  Detail: string;
+  Cure: string;
+  FileCure?: string;
+  RestartsTasks?: boolean;
+}
+
+export interface DoctorReport {
+  Nodes: string[];
+  Findings: DoctorFinding[];
 }
 
 export interface Service {
@@ -83,28 +140,75 @@ export interface Service {
     Message: string;
     Hold: "canary" | "user" | null;
   } | null;
+  RunState: string | null;
   Health?: Health;
   Error: string | null;
 }
 
+export interface Mount {
+  Type: string;
+  Source?: string;
+  Target: string;
+  ReadOnly?: boolean;
+  VolumeOptions?: { DriverConfig?: object };
+}
+
+export interface FileTarget {
+  Name: string;
+}
+
+export interface Resources {
+  NanoCPUs?: number;
+  MemoryBytes?: number;
+  Pids?: number;
+}
+
 export interface ServiceSpec {
   Labels: Record<string, string>;
-  TaskTemplate: { ContainerSpec: { Image: string }; Placement?: { Constraints?: string[] } };
+  TaskTemplate: {
+    ContainerSpec: {
+      Image: string;
+      Mounts?: Mount[];
+      Secrets?: { SecretName: string; File: FileTarget | null }[];
+      Configs?: { ConfigName: string; File?: FileTarget }[];
+    };
+    Resources?: { Limits?: Resources; Reservations?: Resources };
+    Placement?: { Constraints?: string[] };
+  };
+}
+
+export interface JobRun {
+  Iteration: number;
+  State: string;
+  ScheduledFor?: string;
+  StartedAt: string;
+  EndedAt?: string;
+  Error?: string;
 }
 
 export interface ServiceDetails {
   CreatedAt: string;
   Spec: ServiceSpec;
   Endpoint: { Ports?: { PublishedPort?: number; TargetPort: number; Protocol: string }[] };
+  JobStatus?: { NextExecution?: string; Queued?: string; LastSkipped?: string; Runs?: JobRun[] };
+}
+
+export interface SpecChange {
+  Field: string;
+  Old: string;
+  New: string;
+  Removed: string[];
+  Added: string[];
 }
 
 export interface Revision {
   Number: number;
   CreatedAt: string;
+  Author?: string;
   Outcome: string;
   Message: string;
   Spec: ServiceSpec;
-  Changes?: { Field: string }[] | null;
+  Changes?: SpecChange[] | null;
 }
 
 export interface Finding {
@@ -195,6 +299,7 @@ export interface Stack {
 export interface StackRevision {
   Number: number;
   CreatedAt: string;
+  Author?: string;
   State: string;
   Message: string;
   RollbackTo: number | null;
@@ -253,11 +358,14 @@ export interface Answers {
   "/nodes/*": NodeDetails;
   "/services/*": ServiceDetails;
   "/shoal/v1/audit?limit=500": { Entries: AuditEntry[]; Warnings: string[] };
+  "/shoal/v1/backups?name=*": Backup[];
+  "/shoal/v1/doctor": DoctorReport;
   "/shoal/v1/exposure": Exposure;
   "/shoal/v1/nodes/*/drain": Drain;
   "/shoal/v1/nodes/*/tasks": Tasks;
   "/shoal/v1/nodes/*/usage": NodeUsage;
   "/shoal/v1/nodes/*/volumes": { Volume: Volume; Obstacle: string }[];
+  "/shoal/v1/problems": Problem[];
   "/shoal/v1/routes": Routes;
   "/shoal/v1/routes?service=*": Routes;
   "/shoal/v1/services/*/history": Revision[];
@@ -267,7 +375,10 @@ export interface Answers {
   "/shoal/v1/stacks": Stack[];
   "/shoal/v1/stacks/*/history": StackRevision[];
   "/shoal/v1/summary": Summary;
+  "/shoal/v1/usage/nodes": NodeUsage[];
+  "/shoal/v1/volumes?filters=*": Volume[];
   "/shoal/v1/volumes?size=1": Volume[];
+  "/shoal/v1/volumes?size=1&filters=*": Volume[];
   "/shoal/v1/whoami": Caller;
 }
 

@@ -40,6 +40,25 @@ export function age(seconds) {
   return `${counted(Math.floor(seconds / 86_400), "day")} ago`;
 }
 
+/**
+ * Shows a length of time in its two largest units.
+ * @param {number} seconds
+ */
+export function span(seconds) {
+  const whole = Math.max(Math.round(seconds), 0);
+  const parts = [
+    { size: Math.floor(whole / 86_400), unit: "d" },
+    { size: Math.floor(whole / 3600) % 24, unit: "h" },
+    { size: Math.floor(whole / 60) % 60, unit: "min" },
+    { size: whole % 60, unit: "s" },
+  ];
+  const first = parts.findIndex(({ size }) => size > 0);
+  if (first < 0) return "0 s";
+
+  const shown = parts.slice(first, first + 2).filter(({ size }) => size > 0);
+  return shown.map(({ size, unit }) => `${size} ${unit}`).join(" ");
+}
+
 /** @param {string | number} time */
 export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
 
@@ -48,6 +67,13 @@ export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1
 
 /** @param {string} image */
 export const withoutDigest = (image) => image.replace(/@sha256:\w+$/, "");
+
+/**
+ * Cuts digests and the IDs of containers and of the cluster's objects to twelve characters.
+ * @param {string} text
+ */
+export const withShortIds = (text) =>
+  text.replace(/\b([\da-f]{64}|(?=[a-z]*\d)[\da-z]{25})\b/g, (id) => id.slice(0, 12));
 
 /** @param {Task} task */
 export const taskName = (task) => `${task.Service}.${task.Slot || task.Node}`;

@@ -15,6 +15,8 @@ const OUTCOMES = {
   good: "good",
   deployed: "good",
   done: "good",
+  completed: "good",
+  running: "busy",
   deploying: "busy",
   removing: "busy",
   "rolled back": "warn",
@@ -26,7 +28,7 @@ const OUTCOMES = {
 const health = (tone, label, reason) => ({ tone, label, reason: reason ?? "" });
 
 /**
- * Colours the state of a revision, a deployment or an audited request.
+ * Colours the state of a revision, a deployment, a run or an audited request.
  * @type {(state: string, reason?: string | null) => Health}
  */
 export const outcome = (state, reason) =>

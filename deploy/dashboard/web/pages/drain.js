@@ -1,18 +1,14 @@
 // The dialog that drains a node, and the progress of the drain.
 
 /** @import { Node, Volume } from "../api/types" */
-import { useEffect } from "preact/hooks";
 import { post } from "../api/client.js";
-import { refresh } from "../api/events.js";
-import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
+import { COSTLY_PAUSE_MS, useProgress, useResource } from "../api/resource.js";
 import { bytes, counted } from "../model/format.js";
 import { loaded, muted, notice } from "../parts/basics.js";
 import { ask, choice, field } from "../parts/dialog.js";
 import { h } from "../parts/html.js";
 import { table } from "../parts/table.js";
 import { progress } from "./volumes.js";
-
-const PROGRESS_PAUSE_MS = 1000;
 
 /** @param {Node} node */
 export function drain({ ID, Name, Tasks }) {
@@ -65,13 +61,7 @@ function subject({ Name, SizeBytes, Services }) {
 /** @param {{node: Node}} props */
 export function DrainProgress({ node }) {
   const status = useResource("/shoal/v1/nodes/*/drain", node.ID);
-  const isCopying = status.data?.Volumes?.some((volume) => !volume.MoveError || volume.Move);
-
-  // Copied bytes cause no events.
-  useEffect(() => {
-    const timer = isCopying ? setInterval(refresh, PROGRESS_PAUSE_MS) : undefined;
-    return () => clearInterval(timer);
-  }, [isCopying]);
+  useProgress(status.data?.Volumes?.some((volume) => !volume.MoveError || volume.Move));
 
   return loaded(status, ({ Tasks, Volumes = [], Deadline }) => {
     // For older clients, the tasks may repeat the volumes.

@@ -1,80 +1,61 @@
-/** @import { ClusterEvent } from "../api/types" */
+/** @import { ClusterEvent, Node } from "../api/types" */
+/** @import { Sentence } from "../model/events.js" */
 import { objectFeed, taskFeed } from "../api/events.js";
-import { describeAttributes } from "../model/changes.js";
-import { capitalized } from "../model/format.js";
-import { ago, empty, link, moment, muted, pageHeader } from "../parts/basics.js";
+import { describeEvent } from "../model/events.js";
+import { ago, empty, link, moment, pageHeader, withCode } from "../parts/basics.js";
 import { html } from "../parts/html.js";
 import { table } from "../parts/table.js";
 
 const RECENT_EVENTS = 5;
 
-/** @type {Record<string, string>} */
-const PAST_TENSES = {
-  create: "created",
-  update: "updated",
-  remove: "removed",
-  issue: "issued",
-  fail: "failed",
-  "move-start": "began to move",
-  move: "moved",
-  "move-fail": "failed to move",
-};
+/** @typedef {Sentence & {event: ClusterEvent}} Told */
 
-export function EventsPage() {
+/** @param {{nodes: Node[]}} props */
+export function EventsPage({ nodes }) {
   const events = [...objectFeed.events.use(), ...taskFeed.events.use()];
+  events.sort((a, b) => a.timeNano - b.timeNano);
 
   return [
     pageHeader("Events", { text: "Changes in the cluster, as they happen" }),
     table({
       title: "Latest events",
-      rows: events.sort((a, b) => a.timeNano - b.timeNano).reverse(),
+      rows: newestFirst(events, nodes),
       whenEmpty: "The manager remembers no events.",
-      search: (event) => [happening(event), ...Object.values(event.Actor.Attributes)],
-      columns: {
-        Time: (event) => moment(event.time * 1000),
-        Object: subject,
-        Event: (event) =>
-          html`<span class="key ${tone(event)}">${capitalized(happening(event))}</span>`,
-        Details: (event) => muted(describeAttributes(event.Actor.Attributes)),
-      },
+      search: ({ kind, name, text }) => [kind, name, text],
+      columns: { Event: line, Time: ({ event }) => moment(event.time * 1000) },
     }),
   ];
 }
 
-/** Leaves out the events of tasks, because one rollout would fill the list. */
-export function RecentEvents() {
+/**
+ * Leaves out the events of tasks, because one rollout would fill the list.
+ * @param {{nodes: Node[]}} props
+ */
+export function RecentEvents({ nodes }) {
   const changes = objectFeed.events.use();
   if (changes.length === 0) return empty("No recent changes.");
 
-  return changes.slice(-RECENT_EVENTS).reverse().map(change);
+  return newestFirst(changes.slice(-RECENT_EVENTS), nodes).map(
+    (told) => html`<div class="change">${line(told)}${ago(told.event.time * 1000)}</div>`,
+  );
 }
 
-/** @param {ClusterEvent} event */
-function change(event) {
-  return html`<div class="change">
-    <p>
-      ${subject(event)} ${muted(describeAttributes(event.Actor.Attributes) || happening(event))}
-    </p>
-    ${ago(event.time * 1000)}
-  </div>`;
+/** @type {(events: ClusterEvent[], nodes: Node[]) => Told[]} */
+function newestFirst(events, nodes) {
+  const names = new Map(nodes.map((node) => [node.ID, node.Name]));
+  const nodeName = (/** @type {string} */ id) => names.get(id);
+  return events.map((event) => ({ event, ...describeEvent(event, nodeName) })).reverse();
 }
 
-/** @param {ClusterEvent} event */
-const happening = ({ Type, Action }) => `${Type} ${PAST_TENSES[Action] ?? Action}`;
+/** @param {Told} told */
+function line({ event, kind, name, text, tone }) {
+  return html`<p class="event key ${tone}">${kind} ${subject(event, name)} ${withCode(text)}</p>`;
+}
 
-/** @param {ClusterEvent} event */
-function subject({ Type, Action, Actor }) {
-  const name = Actor.Attributes.name?.replace(`.${Actor.ID}`, "") || Actor.ID.slice(0, 12);
+/** @type {(event: ClusterEvent, name: string) => import("../parts/html.js").View} */
+function subject({ Type, Action, Actor }, name) {
   if (Actor.Attributes.service) return link(name, "services", Actor.Attributes.service);
 
-  const hasPage = ["node", "service"].includes(Type) && Action !== "remove";
-  return hasPage ? link(name, `${Type}s`, Actor.ID) : name;
-}
-
-/** @param {ClusterEvent} event */
-function tone({ Action, Actor }) {
-  const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
-  if (["fail", "failed", "rejected", "down", "vulnerable", "move-fail"].includes(state))
-    return "bad";
-  return state === "running" ? "good" : "idle";
+  const hasPage = ["node", "service", "volume"].includes(Type) && Action !== "remove";
+  return hasPage ? link(name, `${Type}s`, Actor.ID) : html`<strong>${name}</strong>`;
 }

@@ -1,18 +1,17 @@
 // One node, with its use of resources and its tasks.
 
-/** @import { Amount, Node } from "../api/types" */
+/** @import { Node } from "../api/types" */
 import { edit } from "../api/client.js";
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
-import { bytes, capitalized, cores } from "../model/format.js";
+import { capitalized } from "../model/format.js";
 import { healthOf, isProblem } from "../model/health.js";
+import { RESOURCES, amountOf, load, quantity } from "../model/usage.js";
 import {
   ago,
   badge,
-  bar,
   button,
   card,
   facts,
-  figure,
   labels,
   link,
   loaded,
@@ -22,10 +21,9 @@ import {
 import { ask } from "../parts/dialog.js";
 import { h, html } from "../parts/html.js";
 import { TaskTable } from "../parts/tasks.js";
+import { loadFigure } from "../parts/usage.js";
 import { DrainProgress, drain } from "./drain.js";
 import { roleName } from "./nodes.js";
-
-const NEARLY_FULL = 0.85;
 
 /** @param {{node: Node}} props */
 export function NodePage({ node }) {
@@ -63,25 +61,16 @@ function activate({ ID, Name }) {
 
 /** @param {{node: Node}} props */
 function Usage({ node }) {
-  return loaded(useResource("/shoal/v1/nodes/*/usage", node.ID, COSTLY_PAUSE_MS), (usage) => [
-    notice("warn", usage.Error),
-    html`<div class="figures wide">
-      ${[used("CPU", usage.Cpus, cores), used("Memory", usage.MemoryBytes, bytes), used("Disk", usage.DiskBytes, bytes)]}
-    </div>`,
-  ]);
-}
+  const { data, error } = useResource("/shoal/v1/nodes/*/usage", node.ID, COSTLY_PAUSE_MS);
+  const usage = error ? undefined : data;
+  const figures = RESOURCES.map((resource) => {
+    const amount = amountOf(resource, node, usage);
+    const free = typeof amount.Used === "number" && Math.max(amount.Total - amount.Used, 0);
+    const note = free !== false && html`<small>${quantity(resource, free)} free</small>`;
+    return loadFigure(resource, load(resource, [amount]), !data && !error, note);
+  });
 
-/**
- * @param {string} name
- * @param {Amount} amount
- * @param {(value: number) => string} format
- */
-function used(name, { Used, Reserved, Total }, format) {
-  const value = typeof Used === "number" ? format(Used) : "–";
-  return figure(`${name} in use`, value, `of ${format(Total)}`, [
-    bar(Used ?? 0, Total, (Used ?? 0) > NEARLY_FULL * Total ? "warn" : undefined),
-    Reserved > 0 && html`<small>${format(Reserved)} reserved</small>`,
-  ]);
+  return [notice("warn", error ?? data?.Error), html`<div class="figures wide">${figures}</div>`];
 }
 
 /** @param {{node: Node}} props */

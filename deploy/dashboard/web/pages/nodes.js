@@ -1,14 +1,21 @@
-/** @import { Amount, Node } from "../api/types" */
-import { bytes, cores, count, counted } from "../model/format.js";
+/** @import { Node } from "../api/types" */
+/** @import { Resource } from "../model/usage.js" */
+import { count, counted } from "../model/format.js";
 import { healthOf, urgentFirst } from "../model/health.js";
-import { badge, bar, button, link, muted, pageHeader } from "../parts/basics.js";
-import { html } from "../parts/html.js";
+import { amountOf, load } from "../model/usage.js";
+import { annotated, badge, button, link, pageHeader } from "../parts/basics.js";
 import { table } from "../parts/table.js";
+import { loadGauge, useUsage } from "../parts/usage.js";
 import { addNode } from "./join.js";
 
-/** @param {Node[]} nodes */
-export function nodesPage(nodes) {
+/** @param {{nodes: Node[]}} props */
+export function NodesPage({ nodes }) {
   const managers = nodes.filter((node) => node.Manager);
+  const { usage, isMeasuring } = useUsage(nodes);
+
+  /** @type {(resource: Resource) => (node: Node) => import("../parts/html.js").View} */
+  const gauge = (resource) => (node) =>
+    loadGauge(load(resource, [amountOf(resource, node, usage.get(node.ID))]), isMeasuring);
 
   return [
     pageHeader("Nodes", {
@@ -17,19 +24,18 @@ export function nodesPage(nodes) {
     }),
     table({
       title: "All nodes",
-      wideOnly: ["Address", "CPU reserved", "Memory reserved"],
       rows: urgentFirst(nodes, healthOf),
       whenEmpty: "No nodes.",
       identify: (node) => node.ID,
       search: (node) => [node.Name, node.Addr, roleName(node), healthOf(node).label],
       columns: {
-        Name: (node) => link(node.Name, "nodes", node.ID),
+        Name: (node) => annotated(link(node.Name, "nodes", node.ID), node.Addr),
         State: (node) => badge(healthOf(node)),
         Role: roleName,
-        Address: (node) => html`<code>${node.Addr}</code>`,
         Tasks: (node) => count(node.Tasks),
-        "CPU reserved": ({ NanoCpus }) => gauge(NanoCpus, cores(NanoCpus.Total / 1e9)),
-        "Memory reserved": ({ MemoryBytes }) => gauge(MemoryBytes, bytes(MemoryBytes.Total)),
+        "CPU in use": gauge("CPU"),
+        "Memory in use": gauge("Memory"),
+        "Disk in use": gauge("Disk"),
       },
     }),
   ];
@@ -39,13 +45,4 @@ export function nodesPage(nodes) {
 export function roleName({ Manager }) {
   if (!Manager) return "Worker";
   return Manager.Leader ? "Manager, leader" : "Manager";
-}
-
-/**
- * @param {Amount} amount
- * @param {string} total
- */
-function gauge({ Reserved, Total }, total) {
-  const share = Math.round((100 * Reserved) / (Total || 1));
-  return html`<span class="gauge">${bar(Reserved, Total)}${share}% ${muted(`of ${total}`)}</span>`;
 }

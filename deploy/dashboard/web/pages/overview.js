@@ -1,15 +1,16 @@
 // The first page: problems, then the size and the load of the cluster.
 
-/** @import { Node, Summary } from "../api/types" */
+/** @import { Resource } from "../api/resource.js" */
+/** @import { Node, Problem, Summary } from "../api/types" */
 /** @import { Concern } from "../model/health.js" */
-import { useState } from "preact/hooks";
 import { useResource } from "../api/resource.js";
-import { bytes, cores, count, counted, sum } from "../model/format.js";
+import { capitalized, count, counted, sum } from "../model/format.js";
 import { concerns, healthOf, isJob, isProblem, urgentFirst } from "../model/health.js";
+import { unlisted, unmuted } from "../model/problems.js";
+import { RESOURCES, amountOf, load } from "../model/usage.js";
 import {
   badge,
   bar,
-  button,
   card,
   figure,
   href,
@@ -20,60 +21,54 @@ import {
   sentence,
 } from "../parts/basics.js";
 import { h, html } from "../parts/html.js";
+import { list } from "../parts/list.js";
+import { loadFigure, useUsage } from "../parts/usage.js";
 import { RecentEvents } from "./events.js";
+import { problemList, verdict } from "./problems.js";
 
-const FIRST_CONCERNS = 6;
 /** In a larger cluster, each node is a square without a name. */
 const NAMED_NODES = 18;
 
-/** @param {{summary: Summary}} props */
-export function OverviewPage({ summary }) {
+/** @param {{summary: Summary, problems: Resource<Problem[]>, isAdmin: boolean}} props */
+export function OverviewPage({ summary, problems, isAdmin }) {
   const { Nodes, Services } = summary;
   const stacks = useResource("/shoal/v1/stacks");
-  const all = concerns(summary, stacks.data ?? []);
-  const problems = all.filter((one) => isProblem(one.health));
-  const changes = all.filter((one) => !isProblem(one.health));
+  const listed = problems.data ?? [];
+  const others =
+    problems.data || problems.error ? unlisted(concerns(summary, stacks.data ?? []), listed) : [];
+  const waiting = others.filter((one) => isProblem(one.health));
+  const changing = others.filter((one) => !isProblem(one.health));
+  const silenced = listed.filter((problem) => problem.MutedUntil);
   const isRated = Nodes.every((node) => node.Health);
   const text = `${counted(Services.length, "service")} on ${counted(Nodes.length, "node")}`;
 
   return html`
     ${pageHeader("Overview", { text })}
-    ${!isRated && notice("warn", "This daemon is too old to report health: upgrade it.")}
-    ${isRated && problems.length === 0 && notice("good", "Nothing needs your attention.")}
-    ${h(Concerns, { title: "Needs attention", items: problems })}
-    ${h(Concerns, { title: "In progress", items: changes })}
-    <div class="figures">${figures(summary)}</div>
+    ${isRated ? verdict(problems) : notice("warn", "This daemon is too old to report health: upgrade it.")}
+    ${problemList("Problems", unmuted(listed), isAdmin)}
+    ${list({ title: "Worth a look", items: waiting, show: concern })}
+    ${list({ title: "In progress", items: changing, show: concern })}
+    <div class="figures">${counts(summary)}${h(Loads, { nodes: Nodes })}</div>
     <div class="columns">
       ${card("Nodes", nodeMap(Nodes), link("All nodes", "nodes"))}
-      ${card("Recent changes", h(RecentEvents, null), link("All events", "events"))}
+      ${card("Recent changes", h(RecentEvents, { nodes: Nodes }), link("All events", "events"))}
     </div>
+    ${problemList("Muted problems", silenced, isAdmin)}
   `;
-}
-
-/** @param {{title: string, items: Concern[]}} props */
-function Concerns({ title, items }) {
-  const [showsAll, setShowsAll] = useState(false);
-  if (items.length === 0) return null;
-
-  const shown = showsAll ? items : items.slice(0, FIRST_CONCERNS);
-  const label = showsAll ? "Show fewer" : `Show all ${count(items.length)}`;
-  const toggle = button(label, () => setShowsAll(!showsAll), "small");
-  return card(title, shown.map(concern), items.length > FIRST_CONCERNS && toggle);
 }
 
 /** @param {Concern} item */
 function concern({ kind, id, Name, health }) {
   return html`<a key="${kind}/${id}" class="concern" href=${href(`${kind}s`, id)}>
     <span>${badge(health)}</span>
-    <span><strong>${Name}</strong> ${muted(kind)}</span>
+    <span>${muted(capitalized(kind))} <strong>${Name}</strong></span>
     <span>${sentence(health.reason)}</span>
   </a>`;
 }
 
 /** @param {Summary} summary */
-function figures({ Nodes, Services }) {
+function counts({ Nodes, Services }) {
   const ready = Nodes.filter((node) => node.State === "ready");
-  const usable = ready.filter((node) => node.Availability !== "drain");
   const lasting = Services.filter((service) => !isJob(service));
   // The extra task of one service's update must not hide the missing task of another service.
   const running = sum(lasting.map((one) => Math.min(one.RunningTasks, one.DesiredTasks)));
@@ -81,16 +76,6 @@ function figures({ Nodes, Services }) {
   return [
     completeness("Nodes ready", ready.length, Nodes.length),
     completeness("Tasks running", running, sum(lasting.map((one) => one.DesiredTasks))),
-    reserved(
-      "CPU reserved",
-      usable.map((node) => node.NanoCpus),
-      (nanos) => cores(nanos / 1e9),
-    ),
-    reserved(
-      "Memory reserved",
-      usable.map((node) => node.MemoryBytes),
-      bytes,
-    ),
   ];
 }
 
@@ -105,15 +90,27 @@ function completeness(title, part, total) {
 }
 
 /**
- * @param {string} title
- * @param {import("../api/types").Amount[]} amounts
- * @param {(value: number) => string} format
+ * Sums the nodes that can run tasks. A sum can hide one full node, so the figures name such nodes.
+ * @param {{nodes: Node[]}} props
  */
-function reserved(title, amounts, format) {
-  const part = sum(amounts.map((amount) => amount.Reserved));
-  const total = sum(amounts.map((amount) => amount.Total));
-  const share = `${Math.round((100 * part) / (total || 1))}%`;
-  return figure(title, share, `of ${format(total)}`, bar(part, total));
+function Loads({ nodes }) {
+  const { usage, isMeasuring } = useUsage(nodes);
+  const usable = nodes.filter((node) => node.State === "ready" && node.Availability !== "drain");
+
+  return RESOURCES.map((resource) => {
+    const amounts = usable.map((node) => amountOf(resource, node, usage.get(node.ID)));
+    const each = amounts.map((amount) => load(resource, [amount]));
+    const full = each.filter((one) => one.isNearlyFull).length;
+    const unknown = isMeasuring ? 0 : each.filter((one) => one.used === undefined).length;
+
+    return loadFigure(resource, load(resource, amounts), isMeasuring, [
+      full > 0 &&
+        html`<small class="key warn"
+          >${link(`${counted(full, "node")} nearly full`, "nodes")}</small
+        >`,
+      unknown > 0 && html`<small class="key idle">${counted(unknown, "node")} unknown</small>`,
+    ]);
+  });
 }
 
 /** @param {Node[]} nodes */

@@ -5,19 +5,7 @@
 import { useResource } from "../api/resource.js";
 import { capitalized } from "../model/format.js";
 import { healthOf, isJob, isProblem } from "../model/health.js";
-import {
-  ago,
-  badge,
-  card,
-  chips,
-  facts,
-  href,
-  image,
-  labels,
-  link,
-  loaded,
-  pageHeader,
-} from "../parts/basics.js";
+import { badge, href, image, link, loaded, pageHeader } from "../parts/basics.js";
 import { h, html } from "../parts/html.js";
 import { TaskTable } from "../parts/tasks.js";
 import { RoutesOfService } from "./routes.js";
@@ -26,6 +14,8 @@ import { Diagnosis } from "./service/diagnosis.js";
 import { History } from "./service/history.js";
 import { Logs } from "./service/logs.js";
 import { rollout } from "./service/rollout.js";
+import { runs } from "./service/runs.js";
+import { settings } from "./service/settings.js";
 import { TerminalTab } from "./service/terminal.js";
 import { UsageCharts } from "./service/usage.js";
 import { modeName } from "./services.js";
@@ -64,34 +54,23 @@ function content(tab, service, tasks) {
   if (tab === "logs") return h(Logs, { service, tasks: tasks.Tasks });
   if (tab === "terminal") return h(TerminalTab, { tasks: tasks.Tasks });
   if (tab === "history") return h(History, { service });
+  return h(Status, { service, tasks });
+}
+
+/** @param {{service: Service, tasks: Tasks}} props */
+function Status({ service, tasks }) {
+  const details = useResource("/services/*", service.ID);
 
   // The card of the rollout explains an update that only waits for the user.
   const isOnlyHeld = service.Update?.Hold && !service.Error;
   const isAbsent = !isJob(service) && service.DesiredTasks > 0 && service.RunningTasks === 0;
   return [
     (isAbsent || (isProblem(healthOf(service)) && !isOnlyHeld)) && h(Diagnosis, { service }),
+    isJob(service) && details.data && runs(details.data),
     rollout(service, tasks),
     h(RoutesOfService, { service }),
     h(UsageCharts, { service }),
+    loaded(details, (data) => settings(service, data)),
     h(TaskTable, { tasks, of: "service" }),
-    card("Details", h(Details, { service })),
   ];
-}
-
-/** @param {{service: Service}} props */
-function Details({ service }) {
-  return loaded(useResource("/services/*", service.ID), ({ Spec, Endpoint, CreatedAt }) =>
-    facts({
-      ID: html`<code>${service.ID}</code>`,
-      Image: html`<code>${service.Image}</code>`,
-      Ports: chips(
-        Endpoint.Ports?.map(
-          (port) => `${port.PublishedPort ?? "any"} → ${port.TargetPort}/${port.Protocol}`,
-        ),
-      ),
-      Constraints: chips(Spec.TaskTemplate.Placement?.Constraints),
-      Labels: labels(Spec.Labels),
-      Created: ago(CreatedAt),
-    }),
-  );
 }

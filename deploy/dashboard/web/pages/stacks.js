@@ -6,6 +6,7 @@ import { post } from "../api/client.js";
 import { useResource } from "../api/resource.js";
 import { counted } from "../model/format.js";
 import { healthOf, outcome, stackHealth, urgentFirst } from "../model/health.js";
+import { authorName } from "../model/settings.js";
 import {
   ago,
   annotated,
@@ -99,6 +100,7 @@ function History({ stack }) {
           annotated(`#${one.Number}`, one.RollbackTo && `restores #${one.RollbackTo}`),
         Outcome: (one) => annotated(badge(outcome(one.State)), one.Message),
         Changes: (one) => chips(one.ChangedServices),
+        Author: (one) => authorName(one.Author),
         Created: (one) => ago(one.CreatedAt),
         Action: (one) =>
           one.Number === stack.Revision

@@ -1,10 +1,21 @@
 // The named volumes of all nodes.
 
-/** @import { Volume } from "../api/types" */
+/** @import { Progress, Volume } from "../api/types" */
+/** @import { View } from "../parts/html.js" */
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
-import { age, bytes } from "../model/format.js";
+import { bytes } from "../model/format.js";
 import { urgentFirst, volumeHealth } from "../model/health.js";
-import { badge, bar, link, loaded, pageHeader, sentence } from "../parts/basics.js";
+import {
+  ago,
+  annotated,
+  badge,
+  bar,
+  link,
+  loaded,
+  muted,
+  pageHeader,
+  sentence,
+} from "../parts/basics.js";
 import { html } from "../parts/html.js";
 import { table } from "../parts/table.js";
 
@@ -12,43 +23,43 @@ export function VolumesPage() {
   const volumes = useResource("/shoal/v1/volumes?size=1", "", COSTLY_PAUSE_MS);
   return [
     pageHeader("Volumes", { text: "Named volumes on the disks of the nodes" }),
-    loaded(volumes, volumeTable),
+    loaded(volumes, (all) => volumeTable("All volumes", all)),
   ];
 }
 
-/** @param {Volume[]} volumes */
-function volumeTable(volumes) {
+/** @type {(title: string, volumes: Volume[]) => View} */
+export function volumeTable(title, volumes) {
   return table({
-    title: "All volumes",
+    title,
     rows: urgentFirst(volumes, volumeHealth),
     whenEmpty: "No node has a named volume.",
     identify: (volume) => volume.ID,
     search: (volume) => [volume.Name, volume.Node, volume.State, ...volume.Services],
     columns: {
-      Name: (volume) => volume.Name,
-      State: (volume) => badge(volumeHealth(volume)),
+      Name: ({ ID, Name }) => link(Name, "volumes", Name, ID),
+      State: (volume) => annotated(badge(volumeHealth(volume)), volume.Message && progress(volume)),
       Node: (volume) => link(volume.Node, "nodes", volume.NodeID),
       Size: ({ SizeBytes }) => (SizeBytes === null ? "–" : bytes(SizeBytes)),
-      "Used by": ({ Services }) =>
-        Services.map((name, index) => [index > 0 && ", ", link(name, "services", name)]),
-      Copies: copies,
-      Details: (volume) => volume.Message && progress(volume),
+      "Used by": users,
+      "Standby copies": copies,
+      "Last backup": ({ BackedUpAt }) => (BackedUpAt ? ago(BackedUpAt) : muted("None")),
     },
   });
 }
 
-/**
- * Names the last backup and the standby copies, each with its age.
- * @param {Volume} volume
- */
-function copies({ BackedUpAt, Standbys }) {
-  const old = (/** @type {string} */ time) =>
-    time ? age((Date.now() - Date.parse(time)) / 1000) : "not yet";
-  const standbys = Standbys.map(({ Node, CopiedAt }) => `${Node}: ${old(CopiedAt)}`);
-  return [...(BackedUpAt ? [`backup: ${old(BackedUpAt)}`] : []), ...standbys].join(", ");
+/** @param {Volume} volume */
+export const users = ({ Services }) =>
+  Services.map((name, index) => [index > 0 && ", ", link(name, "services", name)]);
+
+/** @param {Volume} volume */
+function copies({ Standbys }) {
+  if (Standbys.length === 0) return muted("None");
+  return Standbys.map(
+    ({ Node, CopiedAt }) => html`<p>On ${Node}, ${CopiedAt ? ago(CopiedAt) : muted("not yet")}</p>`,
+  );
 }
 
-/** @param {{Message: string, Move?: Volume["Move"]}} step */
+/** @param {{Message: string, Move?: Progress | null}} step */
 export function progress({ Message, Move }) {
   if (!Move?.TotalBytes) return sentence(Message);
 

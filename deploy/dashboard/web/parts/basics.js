@@ -3,6 +3,7 @@
 /** @import { View } from "./html.js" */
 /** @import { Tone } from "../model/health.js" */
 import { age, capitalized, clock, withoutDigest } from "../model/format.js";
+import { pathOf } from "../model/problems.js";
 import { html } from "./html.js";
 
 /** @param {string[]} segments */
@@ -35,9 +36,24 @@ export function button(label, onClick, kind) {
  * Shows a message of the daemon, which puts commands between backticks.
  * @param {string} message
  */
-export function sentence(message) {
-  const parts = capitalized(message).split(/`([^`]+)`/);
+export function withCode(message) {
+  const parts = message.split(/`([^`]+)`/);
   return parts.map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+}
+
+/** @param {string} message */
+export const sentence = (message) => withCode(capitalized(message));
+
+/**
+ * Names the object of a problem or a finding, with a link if the object has a page.
+ * @param {import("../api/types").Subject} object
+ */
+export function objectName(object) {
+  if (!object.Name) return html`<strong>${capitalized(object.Kind)}</strong>`;
+
+  const path = pathOf(object);
+  const name = path.length > 0 ? link(object.Name, ...path) : object.Name;
+  return html`${muted(capitalized(object.Kind))} <strong>${name}</strong>`;
 }
 
 /** @type {(tone: Tone, text: string | undefined) => View} */
@@ -97,7 +113,7 @@ export function bar(part, total, tone) {
   return html`<span class="bar ${tone ?? "plain"}"><span style=${{ width }} /></span>`;
 }
 
-/** @type {(title: string, value: string, unit: string, below: View) => View} */
+/** @type {(title: string, value: View, unit: string, below: View) => View} */
 export function figure(title, value, unit, below) {
   return html`<section class="card figure" aria-label=${title}>
     <h2>${title}</h2>

@@ -85,7 +85,7 @@ function Dialog({ action, isViewer }) {
       const answer = await action.run((name) => String(form.get(name)).trim());
       const warnings = answer?.Warnings?.map((text) => notice("warn", text)) ?? [];
       refresh();
-      if (answer?.view || warnings.length > 0)
+      if (dialog.current && (answer?.view || warnings.length > 0))
         return setState({ result: [warnings, answer?.view] });
 
       toast.set(action.done);

@@ -8,6 +8,7 @@ const PATHS = {
   nodes: "M3 4h18v6H3zM3 14h18v6H3zM7 7h.1M7 17h.1",
   volumes: "M4 6a8 3 0 0 0 16 0a8 3 0 0 0-16 0v12a8 3 0 0 0 16 0V6M4 12a8 3 0 0 0 16 0",
   security: "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4M12 15v2",
+  doctor: "M9 3h6v6h6v6h-6v6H9v-6H3V9h6z",
   events: "M3 12h4l3-8l4 16l3-8h4",
   audit: "M12 3l8 3v6q0 6-8 9q-8-3-8-9V6zM9 12l2 2l4-4",
 };

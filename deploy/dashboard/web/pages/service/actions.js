@@ -21,6 +21,9 @@ export function serviceActions(service) {
   return [
     service.Mode === "replicated" && button("Scale", () => scale(service)),
     button("Change image", () => changeImage(service)),
+    isJob(service)
+      ? button("Run now", () => runNow(service), "primary")
+      : button("Restart", () => restart(service)),
     !isJob(service) && button("Roll back", () => rollBack(service)),
     verb && button(verb, () => steer(service, verb), "primary"),
   ];
@@ -53,6 +56,33 @@ function scale({ ID, Name, DesiredTasks }) {
     verb: "Scale",
     done: `Scaling ${Name}`,
     run: (value) => edit({ Scale: { Service: ID, Replicas: Number(value("Replicas")) } }),
+  });
+}
+
+/** @param {Service} service */
+function restart({ ID, Name }) {
+  ask({
+    title: `Restart ${Name}`,
+    text: "All tasks are replaced as the service's update settings say. An image that is in no registry is updated to the last build of its tag.",
+    verb: "Restart",
+    done: `Restarting ${Name}`,
+    run: () => post(`/shoal/v1/services/${ID}/restart`),
+  });
+}
+
+/** @param {Service} service */
+function runNow({ ID, Name, RunState }) {
+  // If a run begins while the dialog is open, the manager refuses, and stops nothing unasked.
+  const replaces = RunState === "running";
+
+  ask({
+    title: `Run ${Name}`,
+    text: replaces
+      ? "The job is running. Its tasks are stopped, and a new run begins."
+      : "A run begins now. The schedule stays as it is.",
+    verb: replaces ? "Stop and run again" : "Run",
+    done: `Running ${Name}`,
+    run: () => post(`/shoal/v1/services/${ID}/run${replaces ? "?replace=1" : ""}`),
   });
 }
 

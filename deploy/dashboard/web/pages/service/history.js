@@ -1,7 +1,9 @@
-/** @import { Revision, Service } from "../../api/types" */
+/** @import { Revision, Service, SpecChange } from "../../api/types" */
 import { useResource } from "../../api/resource.js";
 import { outcome } from "../../model/health.js";
-import { ago, annotated, badge, button, chips, image, loaded, muted } from "../../parts/basics.js";
+import { authorName, difference } from "../../model/settings.js";
+import { ago, annotated, badge, button, image, loaded, muted } from "../../parts/basics.js";
+import { html } from "../../parts/html.js";
 import { table } from "../../parts/table.js";
 import { rollBack } from "./actions.js";
 
@@ -16,8 +18,8 @@ export function History({ service }) {
       columns: {
         Revision: (revision) => `#${revision.Number}`,
         Outcome: (revision) => annotated(badge(outcome(revision.Outcome)), revision.Message),
-        Image: (revision) => image(revision.Spec.TaskTemplate.ContainerSpec.Image),
         Changes: changes,
+        Author: (revision) => authorName(revision.Author),
         Created: (revision) => ago(revision.CreatedAt),
         Action: (revision) =>
           revision === all.at(-1)
@@ -29,8 +31,22 @@ export function History({ service }) {
 }
 
 /** @param {Revision} revision */
-function changes({ Changes }) {
-  // Daemons up to 0.3 send no changes.
-  if (Changes === undefined) return muted("Unknown");
-  return chips([...new Set(Changes?.map(({ Field }) => Field.replace(/\..*/, "")))]);
+function changes({ Changes, Spec }) {
+  const name = image(Spec.TaskTemplate.ContainerSpec.Image);
+  // Daemons up to 0.3 send no changes, and the oldest revision has none.
+  if (Changes === undefined) return annotated(name, "Changes unknown");
+  if (Changes === null) return annotated(name, "The oldest revision in the list");
+  if (Changes.length === 0) return annotated(name, "Only hidden values have changed");
+
+  return html`<div class="differences">${Changes.map(change)}</div>`;
+}
+
+/** @param {SpecChange} one */
+function change(one) {
+  const { field, removed, added } = difference(one);
+  return html`<div>
+    <span>${field}</span>
+    ${removed.map((text) => html`<del class="bad">${text}</del>`)}
+    ${added.map((text) => html`<ins class="good">${text}</ins>`)}
+  </div>`;
 }

@@ -5,6 +5,7 @@
 /** @import { View } from "../../parts/html.js" */
 import { COSTLY_PAUSE_MS, useResource } from "../../api/resource.js";
 import { abridged, bytes, duration, perSecond, percent } from "../../model/format.js";
+import { isJob } from "../../model/health.js";
 import { loaded, notice } from "../../parts/basics.js";
 import { Chart } from "../../parts/chart.js";
 import { h, html } from "../../parts/html.js";
@@ -74,6 +75,7 @@ export function UsageCharts({ service }) {
     usage.Points.some((point) => point.Requests) && charts(REQUEST_METRICS, usage),
     usage.Points.length > 0
       ? charts(METRICS, usage)
-      : notice("idle", "Charts of CPU, memory and network appear once a task has run for a while."),
+      : !isJob(service) &&
+        notice("idle", "Charts of CPU, memory and network appear once a task has run for a while."),
   ]);
 }
