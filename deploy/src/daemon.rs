@@ -124,7 +124,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         version: version_info(),
         facts,
         dump: describe,
-        examine_host: doctor::examiner(given, &reloader, &engine, &node),
+        examine_host: doctor::examiner(given, &reloader, &engine, &node, &servers),
         entropy: Entropy::from_system(),
     });
     tracing::info!(version = VERSION, pid = std::process::id(), "ready");

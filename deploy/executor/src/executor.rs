@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures::StreamExt;
 use shoal_agent::assignments::NetworkView;
@@ -29,6 +30,8 @@ pub struct Servers {
     metrics_addr: Option<SocketAddr>,
     pub backups: Arc<Worker>,
     pub proxy: Arc<Proxy>,
+    /// Whether the node waits for the port on which it sends images and volumes.
+    pub is_image_port_taken: Arc<AtomicBool>,
 }
 
 impl Servers {
@@ -45,6 +48,7 @@ impl Servers {
                 metrics_addr,
                 backups,
                 proxy,
+                is_image_port_taken: Arc::default(),
             },
             streams,
         )

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -33,10 +34,13 @@ pub(crate) async fn run(
     registry: Registry,
     transfers: Arc<Transfers>,
     agent: AgentHandle,
+    is_taken: Arc<AtomicBool>,
     stop: CancellationToken,
 ) {
     let addr = SocketAddr::new(addr, IMAGE_PORT);
-    let Some(listener) = open(addr, &identity, &stop).await else {
+    let listener = open(addr, &identity, &is_taken, &stop).await;
+    is_taken.store(false, Ordering::Relaxed);
+    let Some(listener) = listener else {
         return;
     };
     let tracker = TaskTracker::new();
@@ -86,9 +90,9 @@ async fn serve(
 async fn open(
     addr: SocketAddr,
     identity: &Arc<NodeIdentity>,
+    is_taken: &AtomicBool,
     stop: &CancellationToken,
 ) -> Option<Listener> {
-    let mut is_known = false;
     loop {
         let options = ListenerOptions {
             max_connections: CONNECTIONS,
@@ -99,14 +103,13 @@ async fn open(
                 tracing::info!(%addr, "the exchange of images listens");
                 return Some(listener);
             }
-            Err(error) if !is_known => {
+            Err(error) if !is_taken.swap(true, Ordering::Relaxed) => {
                 tracing::warn!(
                     %addr,
                     %error,
                     "this node cannot send images to other nodes: if the machine is still in a Docker \
                      swarm, leave it, because overlay networks fail, too"
                 );
-                is_known = true;
             }
             Err(_) => {}
         }

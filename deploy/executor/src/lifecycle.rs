@@ -57,6 +57,7 @@ pub fn start_agent(
     let backups = Arc::clone(&servers.backups);
     let membership = backups.while_member(Arc::new(volumes()), start.stop.clone());
     start.tracker.spawn(membership);
+    let is_image_port_taken = Arc::clone(&servers.is_image_port_taken);
     let executor = Arc::new(EngineExecutor::new(shared, servers, volumes()));
     let (agent, handle) = Agent::new(start.options, executor);
     pulls.set_agent(handle.clone());
@@ -84,6 +85,7 @@ pub fn start_agent(
         engine.registry().clone(),
         transfers,
         handle.clone(),
+        is_image_port_taken,
         stop.clone(),
     ));
     tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));

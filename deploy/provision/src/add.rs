@@ -50,7 +50,8 @@ pub enum Refusal {
     )]
     Clones(String, String),
     #[error(
-        "{0} is a member of another cluster: remove it there with 'shoal machine rm', or run 'shoal swarm leave' on it"
+        "{0} is a member of another cluster, or was removed from this one while it was down: remove it there \
+         with 'shoal machine rm', or run 'shoal swarm leave' on it"
     )]
     Foreign(String),
 }

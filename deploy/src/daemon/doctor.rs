@@ -6,6 +6,7 @@ mod start;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
 use clap::{Args as _, FromArgMatches as _};
@@ -16,6 +17,7 @@ use shoal_doctor::Validity;
 use shoal_doctor::host::{Daemon, Disk, Host, Obstacle};
 use shoal_engine::Engine;
 use shoal_executor::MinFree;
+use shoal_executor::Servers;
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_node::Node;
 use shoal_node::control::{LocalNodeState, NodeControl};
@@ -30,7 +32,9 @@ pub(super) fn examiner(
     reloader: &Arc<Reloader>,
     engine: &Engine,
     node: &Node,
+    servers: &Servers,
 ) -> ExamineHost {
+    let is_image_port_taken = Arc::clone(&servers.is_image_port_taken);
     let reloader = Arc::clone(reloader);
     let sockets = engine.options().api_sockets.clone();
     let node = node.clone();
@@ -43,6 +47,10 @@ pub(super) fn examiner(
             .settings
             .extend(kernel::settings_of_daemon(&settings));
         host.daemon = Some(daemon(&settings, sockets.clone(), &node));
+
+        if is_image_port_taken.load(Ordering::Relaxed) {
+            host.obstacles.push(Obstacle::TakenImagePort);
+        }
 
         // The file may have changed since the start.
         let next = options::settle(&given).and_then(|next| super::check_options(&next.settings));

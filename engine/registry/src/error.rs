@@ -10,7 +10,7 @@ use shoal_kit::call_format::FormatError;
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Role};
 
 /// Maximum size in bytes of an error document.
 const LONGEST_ERROR: usize = 64 << 10;
@@ -91,7 +91,7 @@ impl RegistryError {
     /// Returns the error of a request to the server `host` that has got no answer. The server may be the token
     /// service of `registry`.
     pub(crate) fn unanswered(registry: &Endpoint, host: &str, error: reqwest::Error) -> Self {
-        let refusal = tls_error(&error).and_then(|error| explain(&registry.host(), host, error));
+        let refusal = tls_error(&error).and_then(|error| explain(registry, host, error));
         if let Some(reason) = refusal {
             let host = host.to_owned();
             return Self::Untrusted { host, reason };
@@ -177,9 +177,14 @@ pub(crate) fn unless_missing<T>(
 
 /// Explains an error of TLS in words, with a remedy. Returns `None` for other errors than those of an
 /// administrator.
-fn explain(registry: &str, host: &str, error: &rustls::Error) -> Option<String> {
+fn explain(endpoint: &Endpoint, host: &str, error: &rustls::Error) -> Option<String> {
+    let registry = endpoint.host();
     let folder = format!("/etc/docker/certs.d/{registry}");
     match error {
+        // Nodes never speak plain HTTP, but dockerd has their port while it is in a swarm.
+        rustls::Error::InvalidMessage(_) if matches!(endpoint.role, Role::Peer) => {
+            Some("another program holds this port of the node: see `shoal doctor`".to_owned())
+        }
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(format!(
             "it speaks plain HTTP instead of TLS. If everybody on the network may read and change the \
              images, add {registry:?} to insecure-registries"

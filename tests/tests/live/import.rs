@@ -364,7 +364,13 @@ fn each_slot_starts_with_its_data_in_both_directions() -> anyhow::Result<()> {
     await_starts("shoal", "1 1 3 3 4 4 1 3 4")?;
     ensure!(settings("shoal")? == original);
 
-    machines.ok("swarm import --undo --yes parts")?;
+    for host in ["m1", "m2"] {
+        site.on(host, "docker container prune -f && docker image prune -af")?;
+    }
+    let undone = machines.ok("swarm import --undo --yes parts")?;
+    ensure!(undone.contains("to Docker on m2"), "{undone}");
+    let findings = machines.shoal("doctor")?;
+    ensure!(findings.out.contains("[image-port-taken]"), "{findings:?}");
     ensure!(site.tasks("docker", "parts")? == layout);
     await_starts("docker", "1 1 3 3 4 4 1 3 4")?;
     ensure!(settings("docker")? == original);

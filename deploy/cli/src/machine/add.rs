@@ -19,6 +19,7 @@ use super::board::{Board, all_of, side_by_side};
 use super::login::Login;
 use super::release::Release;
 use super::{connect, selection};
+use crate::client::{Client, Endpoint};
 use crate::context::Context;
 use crate::host::HostFlags;
 use crate::parse::pair;
@@ -122,7 +123,11 @@ impl AddArgs {
         remember_managers(folder, &name, &nodes)?;
         let paths = check_paths(&cluster).await;
         all_of(joined.into_iter().chain([paths]))?;
-        conclude(&nodes, is_new.then_some(&name))
+        conclude(&nodes, is_new.then_some(&name))?;
+        if is_new {
+            check_context(&self.logins[0]).await?;
+        }
+        Ok(())
     }
 
     fn labels(&self) -> Labels {
@@ -162,17 +167,42 @@ fn remember_managers(folder: &Path, name: &str, nodes: &[Node]) -> anyhow::Resul
     selection::edit_managers(folder, name, &Vec::from_iter(logins), None)
 }
 
+/// This command could ask for a password, but those of the context cannot.
+async fn check_context(login: &Login) -> anyhow::Result<()> {
+    let client = Client::new(Endpoint::parse(&login.url(), None)?);
+    if let Err(error) = client.get("/_ping").done().await {
+        output::note(format!("WARNING: the context does not work yet: {error:#}"));
+    }
+    Ok(())
+}
+
 /// Fails with the doctor's cures if nodes cannot reach each other.
 async fn check_paths(cluster: &Context) -> anyhow::Result<()> {
     let report = cluster.client.get("/shoal/v1/doctor").decode().await;
     let Report { mut findings, .. } =
         report.context("cannot check the ports; try 'shoal doctor'")?;
+    let of_image_port = findings.extract_if(.., |finding| finding.check == "image-port-taken");
+    let of_image_port = Vec::from_iter(of_image_port);
+    if !of_image_port.is_empty() {
+        output::note(doctor::describe(&of_image_port));
+    }
+
     findings.retain(|finding| PATH_CHECKS.contains(&finding.check.as_str()));
     if !findings.is_empty() {
         bail!(
             "{}\nNo firewall was changed. Open the ports, and repeat the command.",
             doctor::describe(&findings)
         );
+    }
+    Ok(())
+}
+
+pub(super) fn advise_on_managers(nodes: &[Node]) -> anyhow::Result<()> {
+    let managers = nodes.iter().filter(|node| is_manager(node)).count();
+    if managers == 2 || managers == 1 && nodes.len() >= 3 {
+        output::line(
+            "The cluster survives the loss of a manager only with three of them: see 'shoal node promote'.",
+        )?;
     }
     Ok(())
 }
@@ -186,11 +216,7 @@ fn conclude(nodes: &[Node], new_context: Option<&String>) -> anyhow::Result<()> 
         counted(managers, "manager"),
         counted(nodes.len() - managers, "worker")
     ))?;
-    if managers < 3 && nodes.len() >= 3 {
-        output::line(
-            "It survives the loss of a manager only with three of them: see 'shoal node promote'.",
-        )?;
-    }
+    advise_on_managers(nodes)?;
 
     match new_context {
         Some(name) => output::line(format!(

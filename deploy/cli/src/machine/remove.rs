@@ -11,7 +11,7 @@ use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of, 
 use super::daemon::{Membership, eventually};
 use super::fleet::{self, LoginFlags};
 use super::shell::Shell;
-use super::{install, selection};
+use super::{add, install, selection};
 use crate::client::Filters;
 use crate::context::Context;
 use crate::host::HostFlags;
@@ -60,6 +60,13 @@ impl RemoveArgs {
             let removal = self.remove(&mut cluster, &context_name, &node).await;
             removal.with_context(|| format!("cannot remove {}", name_of(&node)))?;
             output::line(format!("Node {} is removed.", name_of(&node)))?;
+        }
+        let had_manager = nodes
+            .iter()
+            .any(|node| leaving.contains(&node.id) && is_manager(node));
+        if had_manager {
+            let staying = nodes.into_iter().filter(|node| !leaving.contains(&node.id));
+            add::advise_on_managers(&Vec::from_iter(staying))?;
         }
         Ok(())
     }

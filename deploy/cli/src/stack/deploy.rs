@@ -6,7 +6,9 @@ use anyhow::ensure;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
-use shoal_api_types::{NetworkSummary, ResolveImage, ServiceSpec, StackRequest, StackState};
+use shoal_api_types::{
+    NetworkSummary, ResolveImage, ServiceSpec, StackRequest, StackService, StackState,
+};
 use shoal_compose::{Project, stack};
 
 use super::files::FileFlags;
@@ -44,8 +46,9 @@ impl DeployArgs {
         } else if let Some(builder) = self.builder.named(context)? {
             send::send_all(&builder, context, &project.name, &mut request, quiet).await?;
         } else {
-            prefer_registries(&mut request);
+            let built = request.services.clone();
             send::keep_sent(context, &project.name, &mut request).await?;
+            prefer_registries(&mut request, &built);
         }
 
         let call = context.client.post(super::path(&project.name) + "/deploy");
@@ -168,9 +171,10 @@ pub(super) fn built_services(project: &Project) -> Vec<&str> {
 }
 
 /// An image whose name has a registry or an owner may have been built and pushed elsewhere. An older
-/// build on this daemon must then not hide it.
-fn prefer_registries(request: &mut StackRequest) {
-    for service in &mut request.services {
-        service.is_built &= !service.spec.task_template.image().contains('/');
+/// build on this daemon must then not hide it. A sent image stays, because a stranger may own its name in the registry.
+fn prefer_registries(request: &mut StackRequest, of_file: &[StackService]) {
+    for (service, named) in request.services.iter_mut().zip(of_file) {
+        let image = service.spec.task_template.image();
+        service.is_built &= !image.contains('/') || image != named.spec.task_template.image();
     }
 }

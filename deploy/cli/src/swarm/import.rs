@@ -15,7 +15,7 @@ mod swarms;
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use shoal_provision::import::{Error, Group, Options, Phase, Plan, Record, Survey, plan};
 
@@ -214,8 +214,13 @@ impl ImportArgs {
         }
 
         self.confirm(
-            "Docker's volumes lack all that was written since the import. Shoal keeps its volumes.",
+            "Docker's volumes lack all that was written since the import. Shoal keeps its volumes, but \
+             `shoal volume prune --all` then deletes them.",
         )?;
+        for Record { cutover, .. } in &records {
+            let given = images::give_back(swarms, cutover).await;
+            given.with_context(|| format!("cannot undo the import of {}", cutover.title()))?;
+        }
         for record in records {
             cutover::undo(swarms, record).await?;
         }

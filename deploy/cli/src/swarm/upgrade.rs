@@ -182,7 +182,25 @@ async fn roll_back(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
     );
     return_all(cluster).await?;
     cluster.name_absent("Repeat the command when they are back.");
-    output::line("The nodes run their former release again. The level of the cluster stays held.")
+    output::line("The nodes run their former release again. The level of the cluster stays held.")?;
+
+    // A machine that was added during the upgrade has no former release.
+    if let Some(versions) = unequal_versions(cluster).await? {
+        output::note(format!(
+            "WARNING: the releases of the nodes differ:\n{versions}"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a line with the version of each machine; `None` if all are equal.
+async fn unequal_versions(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>> {
+    let versions = cluster.machines.iter().map(|machine| machine.version());
+    let versions = all_of(side_by_side(versions).await)?;
+    let nodes = cluster.machines.iter().zip(&versions);
+    let lines = nodes.map(|(machine, version)| format!("  {}: {version}", machine.name()));
+    let differ = versions.iter().any(|version| *version != versions[0]);
+    Ok(differ.then(|| Vec::from_iter(lines).join("\n")))
 }
 
 async fn return_all(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
@@ -203,22 +221,15 @@ async fn return_all(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
 
 async fn finish(cluster: &Cluster<'_>) -> anyhow::Result<()> {
     cluster.require_managers()?;
-    let versions =
-        all_of(side_by_side(cluster.machines.iter().map(|machine| machine.version())).await)?;
+    let versions = unequal_versions(cluster).await?;
     let has_trial = cluster
         .machines
         .iter()
         .any(|machine| machine.facts.marker.is_some_and(Marker::is_on_trial));
-    if has_trial
-        || (cluster.is_under_way() && versions.iter().any(|version| *version != versions[0]))
-    {
-        let nodes = cluster.machines.iter().zip(&versions);
-        let lines = Vec::from_iter(
-            nodes.map(|(machine, version)| format!("  {}: {version}", machine.name())),
-        );
+    if has_trial || (cluster.is_under_way() && versions.is_some()) {
         bail!(
             "the upgrade is not complete: repeat it, or take it back with --rollback\n{}",
-            lines.join("\n")
+            versions.unwrap_or_default()
         );
     }
 

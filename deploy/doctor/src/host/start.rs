@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::check::{
-    ADDRESS_TAKEN, CONFIGURATION, DAEMON_DOWN, DAEMON_SILENT, MISSING_PROGRAM, NEWER_DATA,
-    NOT_ROOT, UNREADABLE_DATA,
+    ADDRESS_TAKEN, CONFIGURATION, DAEMON_DOWN, DAEMON_SILENT, IMAGE_PORT_TAKEN, MISSING_PROGRAM,
+    NEWER_DATA, NOT_ROOT, UNREADABLE_DATA,
 };
 use crate::finding::{Finding, Object};
 use crate::shell::{INSTALL_RELEASE, RESTART, START, quote_path, stop_holder};
@@ -18,6 +18,7 @@ pub enum Obstacle {
     NotRoot,
     Configuration(String),
     TakenPort(SocketAddr),
+    TakenImagePort,
     TakenSocket(PathBuf),
     NewerData(String),
     UnreadableData(PathBuf, String),
@@ -38,6 +39,7 @@ impl Obstacle {
                 let cure = stop_holder(&format!("{}/tcp", addr.port()));
                 ADDRESS_TAKEN.found(node, addr.to_string(), cure)
             }
+            Self::TakenImagePort => IMAGE_PORT_TAKEN.found(node, "", "fuser -v 7946/tcp"),
             Self::TakenSocket(path) => {
                 let path = path.to_string_lossy();
                 ADDRESS_TAKEN.found(node, &*path, stop_holder(&path))

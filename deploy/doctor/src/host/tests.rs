@@ -125,6 +125,7 @@ fn each_obstacle_has_a_cure() {
     for (obstacle, check, cure) in [
         (Obstacle::NotRunning, "daemon-down", " start"),
         (Obstacle::OtherDaemon(error()), "daemon-silent", "restart"),
+        (Obstacle::TakenImagePort, "image-port-taken", "7946/tcp"),
         (Obstacle::NotRoot, "not-root", "sudo"),
         (
             Obstacle::Configuration(error()),

@@ -286,7 +286,9 @@ async fn exited(mut child: Child) -> String {
 fn remedy(code: Option<i32>) -> &'static str {
     match code {
         // The login failed. Other numbers come from the far command.
-        Some(255) => "\nCheck that ssh logs in there without a question.",
+        Some(255) => {
+            "\nCheck that ssh logs in there without a question. `ssh-add` or `ssh-copy-id` may help."
+        }
         Some(127) => {
             "\nThis machine needs the program ssh, and the other one shoal or docker in the PATH of its shell."
         }

@@ -92,12 +92,18 @@ impl<'a> Joiner<'a> {
             .master
             .address
             .filter(|address| given.is_empty() && !address.is_loopback());
-        match (init(given.clone()).await, guess) {
+        let result = match (init(given.clone()).await, guess) {
             (Err(error), Some(address)) if status_of(&error) == Some(400) => {
                 init(address.to_string()).await
             }
             (result, _) => result,
-        }
+        };
+        result.map_err(|error| match format!("{error:#}") {
+            text if text.contains("Address already in use") => anyhow::anyhow!(
+                "{text}\nBeside a Docker swarm, choose other ports: --port 2378 --data-path-port 4790"
+            ),
+            _ => error,
+        })
     }
 
     /// Makes a machine a ready node with the labels.
