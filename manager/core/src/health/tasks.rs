@@ -134,7 +134,11 @@ impl TaskHealth {
             let tasks = store.tasks_of_service(service.id);
             tasks.filter(|task| is_runnable(task) && !task.is_on_standby)
         };
-        let has_late_task = || wanted().any(|task| is_late(task, now) && !awaits_move(store, task));
+        // No task is older than its service, so the first deployment of a large one needs no reading.
+        let has_late_task = || {
+            now.since(service.meta.created_at) > PATIENCE
+                && wanted().any(|task| is_late(task, now) && !awaits_move(store, task))
+        };
         let lacks_replacement = || {
             now.since(service.meta.updated_at) > PLAN_PATIENCE
                 && (wanted().count() as u64) < self.needed
