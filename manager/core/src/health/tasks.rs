@@ -1,5 +1,6 @@
 //! Decides whether the tasks of a service need a person, or only time.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,14 @@ impl TaskHealth {
             ..Self::default()
         };
         let mut is_looping = false;
-        for slot in BTreeSet::from_iter(store.notable_tasks(service.id).map(|task| task.slot())) {
+        // A global service keeps old tasks on the nodes that it has left.
+        let eligible = LazyCell::new(|| Eligible::new(service));
+        let is_kept = |node| eligible.keeps(store.node(node).map(Arc::as_ref));
+        let slots = BTreeSet::from_iter(store.notable_tasks(service.id).map(|task| task.slot()));
+        for slot in slots
+            .into_iter()
+            .filter(|slot| slot.node().is_none_or(is_kept))
+        {
             is_looping |= health.add(store, service, slot, now) == SlotState::Looping;
         }
 
@@ -77,20 +85,11 @@ impl TaskHealth {
         slot: Slot,
         now: Timestamp,
     ) -> SlotState {
-        // A global service keeps old tasks on the nodes that it has left.
-        let is_kept = |node| Eligible::new(service).keeps(store.node(node).map(Arc::as_ref));
-        if !slot.node().is_none_or(is_kept) {
-            return SlotState::Well;
-        }
-
-        let service_id = service.id;
-        let tasks = tasks_in(
-            store,
-            SlotKey {
-                service: service_id,
-                slot,
-            },
-        );
+        let key = SlotKey {
+            service: service.id,
+            slot,
+        };
+        let tasks = tasks_in(store, key);
         let is_counted = slot.node().is_none() || tasks.iter().any(|task| is_runnable(task));
         let (state, task) = judge(store, service, &tasks, now);
         if state == SlotState::Done {
