@@ -109,6 +109,8 @@ pub enum Feature {
     Routes,
     /// The store has problems and their receivers, and jobs have a timeout.
     Problems,
+    /// The removed services of a stack stop in the reverse order of their dependencies.
+    StopOrder,
 }
 
 impl Feature {
@@ -157,7 +159,8 @@ impl Feature {
             | Self::Backups
             | Self::Growth
             | Self::Routes
-            | Self::Problems => 4,
+            | Self::Problems
+            | Self::StopOrder => 4,
         }
     }
 

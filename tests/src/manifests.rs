@@ -210,6 +210,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-proto",
             "shoal-kit",
             "shoal-manager",
+            "shoal-manager-core",
             "shoal-agent",
             "shoal-node",
             "shoal-engine",

@@ -476,7 +476,12 @@ fn has_form(path: &str, query: &Query, headers: &http::HeaderMap) -> bool {
 /// Returns whether a request is processed to its end even if its client disconnects. Requests that
 /// change something are processed to their end, because an interrupted change, such as a
 /// half-started container, would leave an incomplete state behind. Requests that read or wait end
-/// when the client disconnects, and so do builds.
+/// when the client disconnects, and so do builds and plans.
 fn outlives_client(method: &Method, path: &str) -> bool {
-    !matches!(*method, Method::GET | Method::HEAD) && !path.ends_with("/wait") && path != "/build"
+    let only_answers = path.ends_with("/wait") || path.ends_with("/plan") || path == "/build";
+    match *method {
+        Method::GET | Method::HEAD => false,
+        Method::POST => !only_answers,
+        _ => true,
+    }
 }

@@ -43,6 +43,8 @@ pub struct Digests {
     pub is_answered: bool,
     /// The results of [`prepare_image`], in the order of a stack's services.
     pub lookups: Vec<Option<Lookup>>,
+    /// Whether the caller wants no registry to be asked. The image policy asks them nevertheless.
+    pub avoids_registries: bool,
 }
 
 /// A request that may reach the leader. Only [`Admission::admit`] makes one, and nobody can change it afterwards.
@@ -68,11 +70,13 @@ impl Admission {
         // whether a guess matches the secret of another stack.
         check_change(caller, &manager.local(), &mut request)?;
         own_certificates::check(&manager.local(), &request, manager.now())?;
+        let asks_registries = !digests.avoids_registries;
         let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
 
         let specs = Vec::from_iter(new_specs(&mut request).into_iter().map(|spec| &*spec));
-        warnings.extend(Box::pin(anonymous::warnings(&self.engine, manager, &specs)).await);
+        let anonymous = anonymous::warnings(&self.engine, manager, &specs, asks_registries);
+        warnings.extend(Box::pin(anonymous).await);
         warnings.extend(Box::pin(volume_options::warnings(manager, &specs)).await);
 
         Ok(Admitted {

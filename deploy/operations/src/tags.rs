@@ -8,7 +8,7 @@ use shoal_manager_core::tags::TagName;
 
 pub use answers::{Answer, Answers};
 pub(crate) use lookup::REGISTRY_TIMEOUT;
-pub use lookup::{Found, ask, look_up};
+pub use lookup::{Found, Scope, ask, look_up};
 
 pub(crate) fn tag_name(reference: &Reference) -> TagName {
     TagName {

@@ -35,7 +35,7 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
         return;
     };
     if service.pending_delete {
-        reaper::finish_deletion(draft, id);
+        reaper::finish_deletion(draft, &service);
         return;
     }
 
@@ -82,7 +82,7 @@ pub(crate) fn reconcile_slot(draft: &mut Draft<'_>, key: SlotKey) -> bool {
         return false;
     };
     if service.pending_delete {
-        reaper::finish_deletion(draft, key.service);
+        reaper::finish_deletion(draft, &service);
         return false;
     }
     if let Some(node) = key.slot.node() {

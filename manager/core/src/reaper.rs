@@ -1,11 +1,12 @@
 //! Deletes old tasks, and services and networks whose removal was requested.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::object::Task;
+use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -13,7 +14,7 @@ use shoal_proto::time::Timestamp;
 use crate::change::{Change, ObjectKey};
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::restart::has_ended_by_itself;
+use crate::restart::{has_ended_by_itself, may_run};
 use crate::slot::{began, is_finished, last_on_full_disk, newest};
 use crate::store::Store;
 
@@ -101,22 +102,55 @@ pub(crate) fn reap_slot(
 }
 
 /// Stops the tasks of a service whose removal was requested, and deletes the service after its last
-/// task.
-pub(crate) fn finish_deletion(draft: &mut Draft<'_>, id: ServiceId) {
-    let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(id).cloned().collect();
-    let mut left = false;
+/// task. The tasks keep running while the service waits for the services that depend on it.
+pub(crate) fn finish_deletion(draft: &mut Draft<'_>, service: &Service) {
+    let waits = awaits_dependents(&draft.store, service);
+    let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id).cloned().collect();
+    let mut left = waits;
     for task in &tasks {
         if task.status.state.is_terminal() || task.status.state < TaskState::Assigned {
             delete(draft, task);
-        } else {
+        } else if !waits {
             draft.set_desired(task, TaskState::Remove);
             left = true;
         }
     }
 
     if !left {
-        draft.push(Change::delete(ObjectKey::Service(id)));
+        draft.push(Change::delete(ObjectKey::Service(service.id)));
+    } else if !waits && !service.stops_after.is_empty() {
+        draft.put_service(Service {
+            stops_after: Vec::new(),
+            ..service.clone()
+        });
     }
+}
+
+/// Stops the removed services whose turn has come, and returns them.
+pub(crate) fn stop_in_order(draft: &mut Draft<'_>) -> BTreeSet<ServiceId> {
+    let mut stopped = BTreeSet::new();
+    // A service without tasks passes its turn on at once.
+    loop {
+        let waiting = draft.store.services_stopping_later();
+        let is_due =
+            |one: &&Arc<Service>| !awaits_dependents(&draft.store, one) && stopped.insert(one.id);
+        let due = Vec::from_iter(waiting.filter(is_due).cloned());
+        if due.is_empty() {
+            return stopped;
+        }
+        for service in due {
+            finish_deletion(draft, &service);
+        }
+    }
+}
+
+/// Tasks on lost nodes do not count, because they would keep the service running until these nodes return.
+fn awaits_dependents(store: &Store, service: &Service) -> bool {
+    let ids = service.stops_after.iter();
+    ids.filter_map(|id| store.service(*id)).any(|dependent| {
+        let mut tasks = store.tasks_of_service(dependent.id);
+        !dependent.stops_after.is_empty() || tasks.any(|task| may_run(store, task))
+    })
 }
 
 /// Deletes the given networks, except those that are still in use or whose removal was not

@@ -206,6 +206,8 @@ fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
     for service in emptied {
         orchestrator::rescale(draft, service);
     }
+
+    dirty.services.extend(reaper::stop_in_order(draft));
 }
 
 /// Allocates addresses for the tasks that wait for them, and places tasks on nodes.

@@ -40,6 +40,12 @@ pub(crate) fn is_gone(node: Option<&Node>) -> bool {
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
+/// Returns whether a task has not ended, and is on a node that may still run it.
+pub(crate) fn may_run(store: &Store, task: &Task) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    !task.status.state.is_terminal() && !is_gone(node.map(Arc::as_ref))
+}
+
 pub(crate) fn policy(task: &Task) -> RestartPolicy {
     task.spec.restart.clone().unwrap_or_default()
 }

@@ -19,12 +19,14 @@ mod history;
 mod leftovers;
 mod progress;
 mod readiness;
+mod removal;
 
 use shoal_proto::id::StackId;
 
 pub(crate) use self::begin::{Begun, Target, begin};
 pub use self::difference::Action;
 pub use self::progress::{Progress, progress};
+pub(crate) use self::removal::remove_services;
 use crate::change::{Change, Expect, ObjectKey};
 use crate::draft::Draft;
 

@@ -181,6 +181,12 @@ impl Store {
         self.index.removed_writers.iter().copied()
     }
 
+    /// Removed services whose tasks keep running until other services have stopped.
+    pub(crate) fn services_stopping_later(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let ids = self.index.stopping_later.iter();
+        ids.filter_map(|id| self.service(*id))
+    }
+
     /// Services whose endpoint may lack a virtual IP address or a port.
     pub fn services_incomplete(&self) -> impl Iterator<Item = ServiceId> {
         self.index.incomplete.iter().copied()

@@ -123,6 +123,9 @@ pub struct Service {
     pub update_status: Option<UpdateStatus>,
     /// Whether the removal was requested. The service is deleted after its last task has stopped.
     pub pending_delete: bool,
+    /// Removed services that depend on this removed one. It keeps its tasks and names until they have stopped.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stops_after: Vec<ServiceId>,
     /// Whether tasks of the service have listened on a TCP port. Only the store sets it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub listens: bool,

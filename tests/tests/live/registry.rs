@@ -421,6 +421,15 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
     ok(&lab, &format!("push {page}"))?;
     ok(&lab, &format!("rmi {page}"))?;
 
+    let create = "service create -d --constraint node.role==worker --name denied";
+    ok(&lab, &format!("{create} {page}"))?;
+    until(20, "the reason names the cure", || {
+        let shown = lab.ok("m1", "service ps --no-trunc denied")?;
+        ensure!(shown.contains("--with-registry-auth"), "{shown}");
+        Ok(())
+    })?;
+    ok(&lab, "service rm denied")?;
+
     let create = "service create -d --with-registry-auth --constraint node.role==worker --name";
     ok(&lab, &format!("{create} web {page} sleep 1000"))?;
     converged(&lab, "m1", "web", "1/1")?;

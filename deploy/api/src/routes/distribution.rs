@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json as value};
 use shoal_engine::image::platform::Platform;
 use shoal_engine::registry::Distribution;
-use shoal_operations::tags::{Answer, Found, ask, look_up, tag_and_digest};
+use shoal_operations::tags::{Answer, Found, Scope, ask, look_up, tag_and_digest};
 use shoal_proto::image::ImageDescriptor;
 
 use super::images::credentials;
@@ -43,7 +43,14 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         note(&context, Answer::Fixed { tag, digest });
     }
     let login = credentials(&request);
-    let found = look_up(&context.engine, &*context.node, name, login, false).await?;
+    let found = look_up(
+        &context.engine,
+        &*context.node,
+        name,
+        login,
+        Scope::Registry,
+    )
+    .await?;
     if let Some(given) = found.answer(name) {
         note(&context, given);
     }

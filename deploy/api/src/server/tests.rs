@@ -754,5 +754,7 @@ fn only_changes_outlive_their_client() {
     assert!(outlives_client(&Method::DELETE, "/services/a"));
     assert!(!outlives_client(&Method::POST, "/containers/a/wait"));
     assert!(!outlives_client(&Method::POST, "/build"));
+    assert!(!outlives_client(&Method::POST, "/shoal/v1/stacks/a/plan"));
+    assert!(outlives_client(&Method::DELETE, "/shoal/v1/stacks/plan"));
     assert!(!outlives_client(&Method::GET, "/events"));
 }

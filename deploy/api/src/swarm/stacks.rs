@@ -15,6 +15,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::stack::NAMESPACE_LABEL;
+use tokio_util::sync::CancellationToken;
 
 use super::access::{Cluster, unexpected};
 use super::model;
@@ -55,8 +56,12 @@ pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer 
     let store = cluster.manager().local();
     let now = cluster.manager().now();
     let mut ids = context.entropy.clone();
-    let work =
-        move || preview(&store, &wanted, &mut ids, now).map(|found| plan::shown(&store, found));
+    let client = CancellationToken::new();
+    let _leaves = client.clone().drop_guard();
+    let work = move || {
+        let found = preview(&store, &wanted, &mut ids, now, &|| client.is_cancelled());
+        found.map(|found| plan::shown(&store, found))
+    };
     let mut shown = blocking::run(work)
         .await
         .map_err(|error| Failure::internal(&error))??;

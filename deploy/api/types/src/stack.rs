@@ -36,6 +36,11 @@ pub struct StackRequest {
     pub resolve_image: ResolveImage,
 }
 
+impl StackRequest {
+    /// Longest JSON of a request. The new secrets and configs of a deployment travel in one entry of the log.
+    pub const LIMIT_BYTES: usize = 8 << 20;
+}
+
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackService {

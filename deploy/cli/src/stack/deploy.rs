@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
@@ -96,6 +96,7 @@ impl RequestFlags {
         let mut request = conversion.request;
         request.prune = self.prune;
         request.resolve_image = self.resolve_image;
+        check_size(&request)?;
 
         let existing = super::find(context, &self.stack, None).await?;
         if existing.is_none() {
@@ -119,6 +120,38 @@ impl RequestFlags {
         add_logins(context, &mut request, self.with_registry_auth).await;
         Ok((project, request))
     }
+}
+
+/// The daemon stops reading a request that is too large, and so cannot name the cause.
+fn check_size(request: &StackRequest) -> anyhow::Result<()> {
+    let total_bytes = serde_json::to_vec(request)?.len();
+    if total_bytes <= StackRequest::LIMIT_BYTES {
+        return Ok(());
+    }
+
+    let configs = request.configs.iter().map(|one| ("config", one));
+    let secrets = request.secrets.iter().map(|one| ("secret", one));
+    let payloads = configs.chain(secrets).map(|(kind, one)| {
+        let encoded_bytes = one.data.as_ref().map_or(0, String::len);
+        (encoded_bytes / 4 * 3, kind, &one.name)
+    });
+    let services = request.services.iter().map(|one| {
+        let bytes = json!(one).to_string().len();
+        (bytes, "service", &one.spec.name)
+    });
+    let largest = payloads.chain(services).max().map(|(bytes, kind, name)| {
+        format!(
+            ", and its largest part is the {kind} {name} with {} KiB",
+            bytes >> 10
+        )
+    });
+    bail!(
+        "the stack is too large: its request has {} KiB, at most {} KiB are allowed{}: move large files into an \
+         image or a volume",
+        total_bytes.div_ceil(1 << 10),
+        StackRequest::LIMIT_BYTES >> 10,
+        largest.unwrap_or_default()
+    )
 }
 
 /// Returns the specs of a stack's services, with the names of their networks in place of the ids.
@@ -176,5 +209,33 @@ fn prefer_registries(request: &mut StackRequest, of_file: &[StackService]) {
     for (service, named) in request.services.iter_mut().zip(of_file) {
         let image = service.spec.task_template.image();
         service.is_built &= !image.contains('/') || image != named.spec.task_template.image();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api_types::PayloadSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_too_large_names_its_largest_config() {
+        let config = |name: &str, mebibytes: usize| PayloadSpec {
+            name: name.to_owned(),
+            data: Some("A".repeat(mebibytes << 20)),
+            ..PayloadSpec::default()
+        };
+        let mut request = StackRequest {
+            configs: vec![config("shop_a", 3), config("shop_dump", 4)],
+            ..StackRequest::default()
+        };
+        check_size(&request).unwrap();
+
+        request.secrets.push(config("shop_key", 2));
+        let message = check_size(&request).unwrap_err().to_string();
+        assert!(
+            message.contains("config shop_dump with 3072 KiB"),
+            "{message}"
+        );
     }
 }

@@ -16,6 +16,7 @@ use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
+use shoal_manager_core::tags::is_denied;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;
@@ -28,6 +29,15 @@ use super::copies::UsedImages;
 pub(crate) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a registry that did not answer is not asked about images that this node has.
 const SILENCE: Duration = Duration::from_secs(60);
+
+/// A login on the user's machine does not reach the node by itself, which the registry's refusal does not say.
+fn with_cure(mut failure: Failure) -> Failure {
+    if is_denied(&failure) {
+        let cure = " (for a private image, log in and deploy with --with-registry-auth)";
+        failure.message.push_str(cure);
+    }
+    failure
+}
 
 type Pull = BoxFuture<'static, Result<(), Failure>>;
 
@@ -272,7 +282,7 @@ impl Pulls {
                 credentials,
                 ..PullRequest::default()
             };
-            let pulled = self.pull(request).await;
+            let pulled = self.pull(request).await.map_err(with_cure);
             pulled.map_err(|failure| match from_peers {
                 Some(other) => Failure {
                     message: format!(

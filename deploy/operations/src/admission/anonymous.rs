@@ -25,6 +25,7 @@ pub(super) async fn warnings(
     engine: &Engine,
     manager: &ManagerHandle,
     specs: &[&ServiceSpec],
+    asks_registries: bool,
 ) -> Vec<String> {
     let store = manager.local();
     let mut specs = specs.to_vec();
@@ -39,11 +40,12 @@ pub(super) async fn warnings(
     });
 
     let images = BTreeMap::from_iter(specs.iter().map(|spec| (&spec.task.container.image, *spec)));
-    let asking = Vec::from_iter(
-        images
-            .values()
-            .map(|spec| tokio::time::timeout(IMAGE_TIMEOUT, declared(engine, manager, spec))),
-    );
+    let asking = Vec::from_iter(images.values().map(|spec| {
+        tokio::time::timeout(
+            IMAGE_TIMEOUT,
+            declared(engine, manager, spec, asks_registries),
+        )
+    }));
     let answers = join_all(asking)
         .await
         .into_iter()
@@ -85,6 +87,7 @@ async fn declared(
     engine: &Engine,
     manager: &ManagerHandle,
     spec: &ServiceSpec,
+    asks_registries: bool,
 ) -> Option<Vec<String>> {
     #[derive(Deserialize)]
     struct Document {
@@ -102,6 +105,10 @@ async fn declared(
         let owner = answers.find_map(|(node, origin)| origin.map(|_| node))?;
         let path = format!("/images/volumes?image={}", Reference::parse(image).ok()?);
         return remote::fetch(manager, owner, &path).await.ok()?;
+    }
+
+    if !asks_registries {
+        return None;
     }
 
     let request = FindRequest {

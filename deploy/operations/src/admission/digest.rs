@@ -18,7 +18,7 @@ use shoal_proto::object::Service;
 use shoal_proto::spec::{Platform, ServiceSpec};
 
 use crate::policy::services::login_of;
-use crate::tags::{Answer, Found, look_up, tag_and_digest};
+use crate::tags::{Answer, Found, Scope, look_up, tag_and_digest};
 
 /// Gives a spec its final digest and the origin of that digest. Returns a warning for the user. `answer` is the one
 /// from which the client has made the image; `service` is `None` for a new service.
@@ -113,9 +113,9 @@ pub(super) async fn require(
     spec: &mut ServiceSpec,
 ) -> Result<(), Failure> {
     let image = &spec.task.container.image;
-    let found = match look_up(engine, node, image, login_of(spec), false).await? {
+    let found = match look_up(engine, node, image, login_of(spec), Scope::Registry).await? {
         // A single node packs its own image only on demand.
-        Found::WithoutDigest => look_up(engine, node, image, login_of(spec), true).await?,
+        Found::WithoutDigest => look_up(engine, node, image, login_of(spec), Scope::Build).await?,
         found => found,
     };
 

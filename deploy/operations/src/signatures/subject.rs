@@ -8,7 +8,7 @@ use shoal_manager_core::tags::Question;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 
-use crate::tags::{Found, look_up, tag_name};
+use crate::tags::{Found, Scope, look_up, tag_name};
 
 /// Returns the name with the digest that a service would get. Fails if the user could mean another image.
 pub(super) async fn resolve(
@@ -32,7 +32,7 @@ pub(super) async fn resolve(
         on_a_manager(node, &name).await?
     };
 
-    let found = match look_up(engine, node, image, login, false).await {
+    let found = match look_up(engine, node, image, login, Scope::Registry).await {
         Err(_) if local.is_some() => Found::WithoutDigest,
         found => found?,
     };

@@ -22,6 +22,17 @@ pub(crate) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of stored logins that are tried. Registries lock accounts after many wrong passwords.
 const MAX_LOGINS: usize = 4;
 
+/// The places in which an image is sought.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The name's registry, and then the cluster.
+    Registry,
+    /// The image is built for a service. If this node has built it, the registry's image of that name does not count.
+    Build,
+    /// The image is built for a service, and no registry may be asked.
+    Cluster,
+}
+
 pub enum Found {
     Registry(Box<Distribution>),
     Cluster(Question, Box<Resolution>),
@@ -67,15 +78,15 @@ fn descriptor(found: &Distribution) -> ImageDescriptor {
     }
 }
 
-/// Returns the image of the name's registry, or else that of the cluster. `is_built` tells that the image was built
-/// on this node for the service, so that an image of the same name in a registry does not count.
+/// Returns the image of the name's registry, or else that of the cluster.
 pub async fn look_up(
     engine: &Engine,
     node: &dyn NodeControl,
     name: &str,
     login: Credentials,
-    is_built: bool,
+    scope: Scope,
 ) -> Result<Found, Failure> {
+    let is_built = scope != Scope::Registry;
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
     let images = engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
@@ -94,7 +105,8 @@ pub async fn look_up(
         (Some(name), Some(manager)) => Some(manager.find_tag(&name.to_string()).await),
         _ => None,
     };
-    let is_hidden = own.is_some_and(|name| is_built || is_plain(name))
+    let is_hidden = scope == Scope::Cluster
+        || own.is_some_and(|name| is_built || is_plain(name))
         || search.as_ref().is_some_and(TagSearch::has_own_image);
     let refusal = if is_hidden {
         None

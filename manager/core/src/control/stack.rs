@@ -26,7 +26,7 @@ use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, resource, service};
 use crate::change::{Change, Expect, Object, ObjectKey};
-use crate::stack::{Action, Begun, Target, begin};
+use crate::stack::{Action, Begun, Target, begin, remove_services};
 use crate::store::Store;
 use batch::Batch;
 pub use batch::Effect;
@@ -182,14 +182,16 @@ pub(super) fn deploy(
     Ok(planned(batch.changes, begun))
 }
 
-/// Returns the result that a deployment would have, or the failure with which it would be refused.
+/// Returns the result that a deployment would have, or the failure with which it would be refused. Also fails soon
+/// after `is_abandoned` has become true.
 pub fn preview(
     store: &Store,
     request: &StackRequest,
     ids: &mut dyn IdSource,
     now: Timestamp,
+    is_abandoned: &dyn Fn() -> bool,
 ) -> Result<Preview, Failure> {
-    let (mut batch, begun) = prepare(store, request, ids, now)?;
+    let (mut batch, mut begun) = prepare(store, request, ids, now)?;
     for (object, action) in &begun.leftovers {
         let name = match object {
             Object::Network(network) => &network.spec.name,
@@ -200,8 +202,10 @@ pub fn preview(
         batch.note(object.key().kind(), name, *action);
     }
 
+    let room = room::measure(&begun.after, &request.name, ids, now, is_abandoned)?;
+    begun.warnings.extend(room.warnings);
     Ok(Preview {
-        shortages: room::shortages(&begun.after, &request.name, ids, now)?,
+        shortages: room.shortages,
         resources: batch.effects,
         services: begun.actions,
         warnings: begun.warnings,
@@ -235,12 +239,17 @@ pub(super) fn remove(store: &Store, name: &str, now: Timestamp) -> Result<Planne
     }
 
     // The services come first, so they no longer count as users of the other members.
+    let services = Vec::from_iter(store.stack_services(name));
+    let warnings = services
+        .iter()
+        .filter_map(|one| forgotten_homes(store, one));
+    batch.warnings.extend(warnings);
+    for change in remove_services(store, name, &services) {
+        batch.push(change)?;
+    }
+
     for member in store.stack_members(name) {
         let removal = match member {
-            Object::Service(one) if !one.pending_delete => {
-                batch.warnings.extend(forgotten_homes(store, &one));
-                service::remove(&batch.store, one.id)
-            }
             Object::Network(one) if !one.pending_delete => {
                 resource::remove_network(&batch.store, one.id)
             }

@@ -371,7 +371,8 @@ pub(super) fn node_endpoint(
 /// Returns the names and the virtual IP address of a service on each of its networks. The names of old tasks
 /// stay until an update has replaced them.
 pub(super) fn service(store: &Store, id: ServiceId) -> BTreeMap<NetworkId, AssignmentItem> {
-    let Some(service) = store.service(id).filter(|one| !one.pending_delete) else {
+    let is_needed = |one: &&Arc<Service>| !one.pending_delete || !one.stops_after.is_empty();
+    let Some(service) = store.service(id).filter(is_needed) else {
         return BTreeMap::new();
     };
 

@@ -5,6 +5,7 @@ mod failures;
 mod interference;
 mod order;
 mod property;
+mod removal;
 mod revisions;
 
 use std::sync::Arc;

@@ -4,14 +4,12 @@
 //! The rule is here and not in the planner of stacks, because `docker stack deploy --prune` sends single requests. It
 //! holds across nodes, because a volume may be on shared storage.
 
-use std::sync::Arc;
-
 use shoal_proto::object::Task;
 use shoal_proto::spec::{Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::task_state::TaskState;
 
-use crate::restart::is_gone;
+use crate::restart::may_run;
 use crate::store::Store;
 
 /// Returns the reason for users if a task has to wait for a removed service.
@@ -47,11 +45,6 @@ fn written(task: &Task) -> impl Iterator<Item = &Mount> {
 
 fn has_written(task: &Task, mount: &Mount) -> bool {
     task.status.state >= TaskState::Assigned && written(task).any(|own| own.source == mount.source)
-}
-
-fn may_run(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    !task.status.state.is_terminal() && !is_gone(node.map(Arc::as_ref))
 }
 
 /// A service that has run beside the removed one is no successor. Its restarts must not wait for a long grace period.

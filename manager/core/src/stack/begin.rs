@@ -11,9 +11,9 @@ use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackSta
 use shoal_proto::time::Timestamp;
 
 use super::advance::is_at_work;
-use super::difference::{Action, difference, removal};
+use super::difference::{Action, difference};
 use super::leftovers::leftovers;
-use super::{dependencies, history};
+use super::{dependencies, history, removal};
 use crate::change::{Change, Object};
 use crate::draft::Draft;
 use crate::store::Store;
@@ -193,6 +193,7 @@ impl Begun {
     ) -> Result<(), Failure> {
         let spec = &stack.revision.spec;
         let is_rollback = stack.revision.rollback_to.is_some();
+        let mut removed = Vec::new();
         for service in store.stack_services(&stack.name) {
             let name = &service.spec.name;
             if spec.services.contains_key(name) || is_rollback && spec.orphans.contains_key(name) {
@@ -213,13 +214,16 @@ impl Begun {
                     )));
                 }
                 self.warnings.extend(interruption(&service.spec, spec));
-                let change = removal(&service);
-                self.after.apply_scratch(now, &change)?;
-                self.changes.push(change);
                 self.actions.push((name.clone(), Action::Remove));
+                removed.push(service);
             } else {
                 self.actions.push((name.clone(), Action::Orphan));
             }
+        }
+
+        for change in removal::remove_services(store, &stack.name, &removed) {
+            self.after.apply_scratch(now, &change)?;
+            self.changes.push(change);
         }
         self.actions.sort_by(|one, other| one.0.cmp(&other.0));
         Ok(())

@@ -86,20 +86,16 @@ pub(super) fn difference(
         );
     }
 
-    let removal = removal(present);
+    let removal = Change::update(Service {
+        pending_delete: true,
+        ..Service::clone(present)
+    });
     let mut without = store.clone();
     without.apply_scratch(now, &removal)?;
     let mut replacement = create(&without, stack, &wanted.spec, now, ids)?;
     replacement.action = Action::Replace;
     replacement.changes.insert(0, removal);
     Ok(replacement)
-}
-
-pub(super) fn removal(service: &Service) -> Change {
-    Change::update(Service {
-        pending_delete: true,
-        ..service.clone()
-    })
 }
 
 /// Returns the wanted spec with the parts of the present one that no file sets.

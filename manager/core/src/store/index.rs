@@ -52,6 +52,7 @@ pub(crate) struct Index {
     /// Services that may lack a virtual IP address or a port.
     pub(super) incomplete: OrdSet<ServiceId>,
     pub(super) removed_writers: OrdSet<ServiceId>,
+    pub(super) stopping_later: OrdSet<ServiceId>,
     pub(super) ingress: Option<NetworkId>,
     pub(super) tunnel_ends: TunnelEnds,
     pub(super) routes: RouteIndex,
@@ -411,6 +412,9 @@ impl Index {
         if service.pending_delete && service.spec.task.container.writes_data() {
             self.removed_writers.insert(id);
         }
+        if !service.stops_after.is_empty() {
+            self.stopping_later.insert(id);
+        }
         if may_be_incomplete(service) {
             self.incomplete.insert(id);
         }
@@ -435,6 +439,7 @@ impl Index {
         self.shared_names.remove(&id);
         self.incomplete.remove(&id);
         self.removed_writers.remove(&id);
+        self.stopping_later.remove(&id);
         if !service.pending_delete {
             self.service_names.remove(service.spec.name.as_str());
             for key in wanted_ports(service) {

@@ -18,9 +18,6 @@ use crate::swarm::access::Cluster;
 use crate::swarm::convert::{self, Resolve};
 use crate::swarm::{model, networks, services};
 
-/// Longest body in bytes. The new secrets and configs of a deployment travel in one entry of the log.
-const BODY_LIMIT_BYTES: usize = 8 << 20;
-
 /// Resolves the names in the services of a request, whose own objects may not exist yet.
 struct Names<'a> {
     store: &'a Store,
@@ -51,7 +48,9 @@ pub(super) async fn read<'a>(
     cluster: &'a Cluster,
     request: &'a mut Request,
 ) -> Result<Admitted<'a>, ApiError> {
-    let mut body: model::StackRequest = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
+    let limit_bytes = model::StackRequest::LIMIT_BYTES;
+    let mut body: model::StackRequest = request.json_without_nulls_up_to(limit_bytes).await?;
+    let avoids_registries = body.resolve_image == model::ResolveImage::Never;
     let external_volumes = std::mem::take(&mut body.external_volumes);
     let (wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
     let own_networks = wanted.networks.clone();
@@ -59,6 +58,7 @@ pub(super) async fn read<'a>(
     let change = ControlRequest::DeployStack(Box::new(wanted));
     let digests = Digests {
         lookups,
+        avoids_registries,
         ..Digests::default()
     };
     let mut admitted = cluster.admit(&request.caller, change, digests).await?;

@@ -15,7 +15,7 @@ use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::StackService;
 
 use super::{pin, settle};
-use crate::tags::{self, Found};
+use crate::tags::{self, Found, Scope};
 
 /// Docker's label with the image as the file names it.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
@@ -27,7 +27,7 @@ const PARALLEL_LOOKUPS: usize = 16;
 pub struct Lookup {
     image: String,
     login: String,
-    is_built: bool,
+    scope: Scope,
 }
 
 /// Writes the image as Docker's client does. Returns `None` if the image needs no lookup.
@@ -59,7 +59,11 @@ pub fn prepare(
         return Some(Lookup {
             image: reference.familiar(),
             login: login.to_owned(),
-            is_built: given.is_built,
+            scope: match (given.is_built, policy) {
+                (false, _) => Scope::Registry,
+                (true, ResolveImage::Never) => Scope::Cluster,
+                (true, _) => Scope::Build,
+            },
         });
     }
 
@@ -77,7 +81,7 @@ pub fn prepare(
 
 async fn ask(engine: &Engine, node: &dyn NodeControl, lookup: &Lookup) -> Result<Found, Failure> {
     let login = Credentials::from_header(&lookup.login);
-    tags::look_up(engine, node, &lookup.image, login, lookup.is_built).await
+    tags::look_up(engine, node, &lookup.image, login, lookup.scope).await
 }
 
 /// Settles the digests, and returns the warnings.
@@ -145,14 +149,16 @@ mod tests {
             .labels
             .insert(IMAGE_LABEL.to_owned(), "web".to_owned());
 
-        for (written, policy, is_built, image, is_asked) in [
-            ("web", Always, false, "web:latest", true),
-            ("web", Changed, false, present.as_str(), false),
-            ("web", Never, false, present.as_str(), false),
-            ("web", Never, true, "web:latest", true),
-            ("docker.io/library/web:2", Changed, false, "web:2", true),
-            ("web:2", Never, false, "web:2", false),
-            (other.as_str(), Always, false, other.as_str(), false),
+        let registry = Some(Scope::Registry);
+        for (written, policy, is_built, image, scope) in [
+            ("web", Always, false, "web:latest", registry),
+            ("web", Changed, false, present.as_str(), None),
+            ("web", Changed, true, "web:latest", Some(Scope::Build)),
+            ("web", Never, false, present.as_str(), None),
+            ("web", Never, true, "web:latest", Some(Scope::Cluster)),
+            ("docker.io/library/web:2", Changed, false, "web:2", registry),
+            ("web:2", Never, false, "web:2", None),
+            (other.as_str(), Always, false, other.as_str(), None),
         ] {
             let mut spec = with_image(written);
             let given = model::StackService {
@@ -160,7 +166,7 @@ mod tests {
                 ..model::StackService::default()
             };
             let lookup = prepare(&mut spec, Some(&known), &given, policy);
-            assert_eq!(lookup.is_some(), is_asked, "{written} {policy:?}");
+            assert_eq!(lookup.map(|one| one.scope), scope, "{written} {policy:?}");
             assert_eq!(spec.task.container.image, image);
             assert_eq!(spec.labels[IMAGE_LABEL], written);
         }

@@ -4,13 +4,17 @@
 //! The real planners place the tasks in a copy of the store, from which the outdated tasks are gone. So the answer
 //! concerns the end of the deployment, and not the room that a start-first update needs on its way. Each job is placed
 //! alone, because a migration releases its resources before the application needs them.
+//!
+//! Only [`MOST_NEW_TASKS`] are placed. The tasks of a service are alike, so if one of them finds no room, neither do
+//! those that were left out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::id::IdSource;
+use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::object::{Service, Task};
+use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -18,6 +22,9 @@ use crate::change::{Change, Object, ObjectKey};
 use crate::reconcile::{Dirty, plan_all};
 use crate::slot::{is_runnable, is_up_to_date};
 use crate::store::Store;
+
+/// Each placed task takes more than a kilobyte, and a file may ask for a million by mistake.
+const MOST_NEW_TASKS: u64 = 10_000;
 
 /// The tasks of a service that would get no node or no address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -27,13 +34,22 @@ pub struct Shortage {
     pub reason: String,
 }
 
-/// Returns the shortages by the name of the service. In `after`, the services of the stack have their new specs.
-pub(super) fn shortages(
+#[derive(Default)]
+pub(super) struct Room {
+    /// By the name of the service.
+    pub(super) shortages: BTreeMap<String, Shortage>,
+    /// Name the services for which the answer is incomplete.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Places the tasks of a stack. In `after`, its services have their new specs.
+pub(super) fn measure(
     after: &Store,
     stack: &str,
     ids: &mut dyn IdSource,
     now: Timestamp,
-) -> Result<BTreeMap<String, Shortage>, Failure> {
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<Room, Failure> {
     let services = after.stack_services(stack);
     let (jobs, lasting): (Vec<_>, Vec<_>) =
         services.partition(|service| service.spec.mode.is_job());
@@ -45,21 +61,85 @@ pub(super) fn shortages(
         ..Dirty::default()
     };
 
-    let mut found = BTreeMap::new();
+    let mut room = Room::default();
     for group in jobs.chunks(1).chain([lasting.as_slice()]) {
         dirty.services = group.iter().map(|service| service.id).collect();
         let mut store = after.clone();
+        delete_leaving_tasks(&mut store, stack, now)?;
+        let omitted = omit_tasks(&mut store, group, now)?;
         // The first pass stops the tasks of surplus slots, and the second one can use their room.
         for _ in 0..2 {
-            delete_leaving_tasks(&mut store, stack, now)?;
+            if is_abandoned() {
+                return Err(Failure::unavailable("the client has left"));
+            }
             let plan = plan_all(&store, &dirty, now, ids);
             store.apply(store.version() + 1, now, &plan.changes)?;
+            delete_leaving_tasks(&mut store, stack, now)?;
         }
+
         for service in group {
-            found.extend(shortage(&store, service).map(|one| (service.spec.name.clone(), one)));
+            let name = &service.spec.name;
+            let omitted = omitted.get(&service.id).copied().unwrap_or_default();
+            if let Some(mut found) = shortage(&store, service) {
+                found.tasks += omitted;
+                room.shortages.insert(name.clone(), found);
+            } else if omitted > 0 {
+                room.warnings.push(format!(
+                    "service {name}: the room for {omitted} of its tasks is unchecked, because a plan places \
+                     at most {MOST_NEW_TASKS} new tasks"
+                ));
+            }
         }
     }
-    Ok(found)
+    Ok(room)
+}
+
+/// Shrinks the largest services until few enough tasks are new. Returns how many tasks each one has lost.
+fn omit_tasks(
+    store: &mut Store,
+    group: &[Arc<Service>],
+    now: Timestamp,
+) -> Result<BTreeMap<ServiceId, u64>, Failure> {
+    let missing = |service: &Service| {
+        let tasks = store.tasks_of_service(service.id);
+        let present = tasks.filter(|task| is_runnable(task)).count() as u64;
+        simultaneous_tasks(service.spec.mode).saturating_sub(present)
+    };
+    let mut wishes = Vec::from_iter(group.iter().map(|service| (missing(service), service)));
+    wishes.sort_by_key(|(missing, _)| *missing);
+
+    let mut omitted = BTreeMap::new();
+    let mut left = MOST_NEW_TASKS;
+    for (index, (missing, service)) in wishes.iter().enumerate() {
+        let share = (left / (wishes.len() - index) as u64).min(*missing);
+        left -= share;
+        if share == *missing {
+            continue;
+        }
+
+        let mut smaller = Service::clone(service);
+        let count = simultaneous_tasks(service.spec.mode) - (missing - share);
+        match &mut smaller.spec.mode {
+            ServiceMode::Replicated { replicas } => *replicas = count,
+            ServiceMode::ReplicatedJob { max_concurrent, .. } => *max_concurrent = count,
+            ServiceMode::Global | ServiceMode::GlobalJob => {}
+        }
+        store.apply_scratch(now, &Change::put(smaller))?;
+        omitted.insert(service.id, missing - share);
+    }
+    Ok(omitted)
+}
+
+/// Returns 0 for the modes whose tasks are limited by the number of nodes.
+fn simultaneous_tasks(mode: ServiceMode) -> u64 {
+    match mode {
+        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::ReplicatedJob {
+            completions,
+            max_concurrent,
+        } => completions.min(max_concurrent),
+        ServiceMode::Global | ServiceMode::GlobalJob => 0,
+    }
 }
 
 fn delete_leaving_tasks(store: &mut Store, stack: &str, now: Timestamp) -> Result<(), Failure> {

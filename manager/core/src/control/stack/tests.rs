@@ -68,7 +68,7 @@ fn deployed(request: &StackRequest) -> World {
 }
 
 fn look(world: &mut World, request: &StackRequest) -> Preview {
-    preview(&world.store, request, &mut world.ids, world.now).unwrap()
+    preview(&world.store, request, &mut world.ids, world.now, &|| false).unwrap()
 }
 
 /// Returns the actions for the network, the secret and the service.
@@ -171,7 +171,7 @@ fn plan_and_deployment_refuse_the_same_requests() {
     let mut refuses = |expected: &str, change: fn(&mut StackRequest)| {
         let mut request = shop("two");
         change(&mut request);
-        let planned = preview(&world.store, &request, &mut world.ids, world.now).err();
+        let planned = preview(&world.store, &request, &mut world.ids, world.now, &|| false).err();
         for failure in [planned, send(&mut world, &request).err()] {
             let message = failure.expect(expected).message;
             assert!(message.contains(expected), "{message}");
@@ -261,6 +261,45 @@ fn a_plan_counts_the_room_that_the_deployment_releases() {
         found["shop_a"].reason.contains("insufficient memory"),
         "{found:?}"
     );
+}
+
+#[test]
+fn a_plan_of_a_million_replicas_places_few_and_counts_all() {
+    let large = |name, replicas| {
+        member(with_task(replicated(name, replicas), |task| {
+            task.resources.reservations.memory_bytes = 3 << 30
+        }))
+    };
+    let request = StackRequest {
+        services: vec![
+            large("shop_large", 1_000_000),
+            member(replicated("shop_light", 1_000_000)),
+            member(replicated("shop_small", 10)),
+        ],
+        ..shop("one")
+    };
+
+    let mut world = World::new(2);
+    let found = look(&mut world, &request);
+    assert_eq!(Vec::from_iter(found.shortages.keys()), ["shop_large"]);
+    assert_eq!(found.shortages["shop_large"].tasks, 1_000_000 - 4);
+    let [warning] = &found.warnings[..] else {
+        panic!("{:?}", found.warnings);
+    };
+    assert!(warning.starts_with("service shop_light: the room for 995005 of its tasks"));
+}
+
+#[test]
+fn a_plan_ends_with_its_client() {
+    let mut world = World::new(1);
+    let found = preview(
+        &world.store,
+        &shop("one"),
+        &mut world.ids,
+        world.now,
+        &|| true,
+    );
+    assert_eq!(found.err().unwrap().kind, ErrorKind::Unavailable);
 }
 
 #[test]

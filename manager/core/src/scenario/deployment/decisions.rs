@@ -48,7 +48,10 @@ fn deployments_and_rollbacks_keep_the_number_that_the_load_has_chosen() {
     assert!(has(&shop, 5));
 
     let world = &mut shop.world;
-    let plan = preview(&world.store, &shop.file, &mut world.ids, world.now).unwrap();
+    let plan = preview(&world.store, &shop.file, &mut world.ids, world.now, &|| {
+        false
+    })
+    .unwrap();
     assert!(
         plan.services
             .iter()

@@ -171,7 +171,10 @@ fn the_plan_warns_that_a_renamed_service_interrupts_its_route() {
     shop.spec("site").routes = routes;
     shop.file.prune = true;
     let ids = &mut shoal_proto::id::SequentialIds::default();
-    let plan = crate::control::stack::preview(&shop.world.store, &shop.file, ids, shop.world.now);
+    let plan =
+        crate::control::stack::preview(&shop.world.store, &shop.file, ids, shop.world.now, &|| {
+            false
+        });
     let warnings = plan.unwrap().warnings.join("\n");
     assert!(
         warnings.contains("http://shop.test fails until service site runs"),

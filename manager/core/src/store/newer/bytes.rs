@@ -149,6 +149,7 @@ fn service() -> Object {
         ..Revision::default()
     });
     service.autoscaled = Some(Box::default());
+    service.stops_after = vec![Default::default()];
     service.proven = Some(Arc::default());
     service.history = vec![Arc::default()];
     service.rebalance = Some(Rebalance::default());

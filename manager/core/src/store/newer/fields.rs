@@ -201,6 +201,9 @@ impl Restrict for Service {
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
         }
+        if !Feature::StopOrder.is_in(level) {
+            self.stops_after.clear();
+        }
         self.job.restrict(level);
         if !Feature::Listening.is_in(level) {
             self.listens = false;
