@@ -160,7 +160,7 @@ impl Loader<'_> {
             documents.extend(yaml::parse(
                 &path.as_path().into(),
                 &text,
-                &mut self.report.budget,
+                &mut self.report,
             )?);
         }
         Ok(documents)

@@ -1,28 +1,32 @@
 //! Builds trees from the events of the YAML parser: aliases, merge keys, tags and numbers.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use granit_parser::{Event, Marker, Parser, ScalarStyle, StrInput};
+use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, StrInput};
 
 use crate::budget::{Budget, check_depth};
 use crate::diagnostic::{Diagnostic, Position, Result};
 use crate::node::{Node, Tag, Value};
+use crate::report::Report;
 
 /// YAML's own limit for a key on one line.
 const MAX_KEY_BYTES: usize = 1024;
 
+/// Each comment without a space before it costs another pass over the file. After this many bytes,
+/// the next such comment is an error.
+const MAX_REPEATED_BYTES: usize = 16 << 20;
+
 /// Returns the documents of a file that are not empty.
-pub(crate) fn parse(file: &Arc<Path>, text: &str, budget: &mut Budget) -> Result<Vec<Node>> {
-    let mut options = granit_parser::Options::default();
-    options.set_emit_comments(false);
-    options.block_scalar_eof_without_line_feed = true;
+pub(crate) fn parse(file: &Arc<Path>, text: &str, report: &mut Report) -> Result<Vec<Node>> {
+    let text = separate_comments(file, text, report);
     let mut builder = Builder {
-        parser: Parser::new_from_str_with_options(text, options),
+        parser: parser(&text),
         file,
         anchors: BTreeMap::new(),
-        budget,
+        budget: &mut report.budget,
     };
 
     let mut documents = Vec::new();
@@ -33,6 +37,52 @@ pub(crate) fn parse(file: &Arc<Path>, text: &str, budget: &mut Budget) -> Result
     Ok(documents)
 }
 
+fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
+    let mut options = granit_parser::Options::default();
+    options.set_emit_comments(false);
+    options.block_scalar_eof_without_line_feed = true;
+    Parser::new_from_str_with_options(text, options)
+}
+
+fn position(file: &Arc<Path>, marker: &Marker) -> Position {
+    Position {
+        file: Arc::clone(file),
+        line: marker.line(),
+        column: marker.col() + 1,
+    }
+}
+
+/// Puts a space before each comment that directly follows a quote, a bracket or the like. YAML
+/// demands the space, but Go's library does not. Only the parser can tell such a comment from a `#`
+/// within a value.
+fn separate_comments<'t>(file: &Arc<Path>, text: &'t str, report: &mut Report) -> Cow<'t, str> {
+    let mut text = Cow::Borrowed(text);
+    let mut repeated_bytes = 0;
+    while repeated_bytes < MAX_REPEATED_BYTES {
+        let Some((offset, marker)) = first_tight_comment(&text) else {
+            break;
+        };
+        let message = "this # begins a comment; put a space before it, or quote it with the value";
+        let warning = Diagnostic::at(Some(&position(file, &marker)), message);
+        report.warnings.insert(warning);
+
+        text.to_mut().insert(offset, ' ');
+        repeated_bytes += text.len();
+    }
+    text
+}
+
+/// Returns the place of the first error, in bytes and as a marker, if it is a comment without a space.
+fn first_tight_comment(text: &str) -> Option<(usize, Marker)> {
+    let error = parser(text).find_map(|event| event.err())?;
+    let marker = *error.marker();
+    let offset = marker.byte_offset()?;
+    let is_tight = *error.kind() == ErrorKind::CommentNotSeparated
+        && text.get(offset..)?.starts_with('#')
+        && !text[..offset].ends_with(' ');
+    is_tight.then_some((offset, marker))
+}
+
 struct Builder<'a> {
     parser: Parser<'a, StrInput<'a>>,
     file: &'a Arc<Path>,
@@ -41,27 +91,19 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn position(&self, marker: &Marker) -> Position {
-        Position {
-            file: Arc::clone(self.file),
-            line: marker.line(),
-            column: marker.col() + 1,
-        }
-    }
-
     /// Returns the event that begins the next node, or `None` at the end of a collection or file.
     fn event(&mut self) -> Result<Option<(Event<'a>, Position)>> {
         loop {
             match self.parser.next() {
                 None | Some(Ok((Event::SequenceEnd | Event::MappingEnd, _))) => return Ok(None),
                 Some(Ok((event, span))) if event.is_node() => {
-                    return Ok(Some((event, self.position(&span.start))));
+                    return Ok(Some((event, position(self.file, &span.start))));
                 }
                 Some(Ok(_)) => {}
                 Some(Err(error)) => {
                     let message = format!("invalid YAML: {}", error.info());
                     return Err(Diagnostic::at(
-                        Some(&self.position(error.marker())),
+                        Some(&position(self.file, error.marker())),
                         message,
                     ));
                 }

@@ -99,6 +99,21 @@ fn values_that_lose_a_part_get_a_warning() {
 }
 
 #[test]
+fn a_comment_needs_no_space_after_a_quote_or_bracket() {
+    let keys =
+        "user: 'é\"#b'# one\n  command: [\"c\",#two\n    d\"#e]#three\n  hostname: >-#four\n    f";
+    let project = loaded(&options(), &[(MAIN, &service(keys))]);
+    let shown = &printed(&project)["services"]["a"];
+    assert_eq!(shown["user"], "é\"#b");
+    assert_eq!(shown["command"], json!(["c", "d\"#e"]));
+    assert_eq!(shown["hostname"], "f");
+
+    let positions = project.warnings.iter().flat_map(|one| &one.position);
+    let places = Vec::from_iter(positions.map(|one| (one.line, one.column)));
+    assert_eq!(places, [(4, 15), (5, 17), (6, 10), (7, 15)]);
+}
+
+#[test]
 fn circles_are_refused() {
     for (keys, wanted) in [
         (
