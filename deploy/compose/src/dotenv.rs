@@ -23,14 +23,15 @@ pub(crate) enum Syntax {
 /// Within values, `outer` wins over `pairs`.
 pub(crate) fn parse(
     file: &Arc<Path>,
-    text: &str,
+    bytes: &[u8],
     syntax: Syntax,
     outer: Lookup<'_>,
     pairs: &mut Pairs,
     report: &mut Report,
 ) -> Result<()> {
+    let text = crate::text::decode_lossy(file, bytes)?;
     let mut position = Position::start(file);
-    let mut rest = text;
+    let mut rest = text.as_str();
     loop {
         let start = skip_comments(rest);
         if start.is_empty() {
@@ -44,18 +45,24 @@ pub(crate) fn parse(
             Syntax::Raw => raw_statement(start),
         };
         let statement = statement.map_err(|message| Diagnostic::at(at, message))?;
+        rest = statement.rest;
+        let written = &start[..start.len() - rest.len()];
+        if let Some(doubt) = statement.doubt(written) {
+            report.budget.spend(1, 0, at)?;
+            report.warnings.insert(Diagnostic::at(at, doubt));
+        }
+
         let lookup = |name: &str| outer(name).or_else(|| pairs.get(name).cloned());
-        let value = match statement.template {
-            Some(template) => Some(interpolate::text(&template, at, &lookup, report)?),
+        let value = match &statement.template {
+            _ if !statement.has_name() => None,
+            Some(template) => Some(interpolate::text(template, at, &lookup, report)?),
             None => outer(statement.name),
         };
         if let Some(value) = value {
             report.budget.spend(1, value.len(), at)?;
             pairs.insert(statement.name.to_owned(), value);
         }
-
-        rest = statement.rest;
-        position.advance(&start[..start.len() - rest.len()]);
+        position.advance(written);
     }
 }
 
@@ -64,6 +71,29 @@ struct Statement<'a> {
     /// The value, with `$$` for a literal dollar sign. `None` if the line has only a name.
     template: Option<String>,
     rest: &'a str,
+}
+
+impl Statement<'_> {
+    /// Returns false for an ornament such as `=== mail ===`, of which Compose makes a variable
+    /// that no program can use.
+    fn has_name(&self) -> bool {
+        !self.name.is_empty() && !self.name.contains(BLANKS)
+    }
+
+    /// Returns a warning if the statement, whose text is `written`, may not do what its author meant.
+    fn doubt(&self, written: &str) -> Option<&'static str> {
+        if !self.has_name() {
+            let has_words = written.contains(char::is_alphanumeric);
+            return has_words.then_some("the text sets no variable; begin a comment with #");
+        }
+
+        let mut texts = self.template.as_deref().into_iter().chain([self.name]);
+        let is_damaged = texts.any(|text| text.contains(char::REPLACEMENT_CHARACTER));
+        is_damaged.then_some(
+            "the variable has bytes that are not UTF-8, and gets U+FFFD for each; save the file \
+             as UTF-8",
+        )
+    }
 }
 
 fn split_line(text: &str) -> (&str, &str) {
@@ -100,8 +130,11 @@ fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
     let text = exported.unwrap_or(text);
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
-    let is_allowed = |character: char| character.is_alphanumeric() || "_.-[]".contains(character);
-    if name.is_empty() || !name.chars().all(is_allowed) {
+    let is_allowed = |character: char| {
+        character.is_alphanumeric() || "_.-[]".contains(character) || BLANKS.contains(&character)
+    };
+    // Compose passes several words only on a last line that has no line end.
+    if !name.chars().all(is_allowed) || (name.contains(' ') && !rest.is_empty()) {
         return Err("expected NAME=VALUE, with a name of letters, digits, \"_\", \".\" and \"-\"");
     }
 
@@ -182,7 +215,7 @@ mod tests {
         let mut pairs = Pairs::new();
         parse(
             &Path::new(".env").into(),
-            text,
+            text.as_bytes(),
             syntax,
             &outer,
             &mut pairs,
@@ -204,6 +237,47 @@ mod tests {
         ] {
             assert_eq!(read(text, Syntax::Compose).unwrap()["A"], wanted);
         }
+    }
+
+    /// Returns the variables, and the lines that have a warning.
+    fn read_with_warnings(bytes: &[u8]) -> (Pairs, Vec<usize>) {
+        let file: Arc<Path> = Path::new(".env").into();
+        let outer = |_: &str| None::<String>;
+        let mut pairs = Pairs::new();
+        let mut report = Report::default();
+        parse(
+            &file,
+            bytes,
+            Syntax::Compose,
+            &outer,
+            &mut pairs,
+            &mut report,
+        )
+        .unwrap();
+
+        let positions = report.warnings.iter().flat_map(|one| &one.position);
+        (pairs, positions.map(|one| one.line).collect())
+    }
+
+    #[test]
+    fn ornaments_set_nothing_and_those_with_words_get_a_warning() {
+        let text = "=====\n== $MAIL ==\n-----\n[mail]\n::::\nA=1\nexport \nB='2'=3\nthe end";
+        let (pairs, lines) = read_with_warnings(text.as_bytes());
+        let wanted = [("A".into(), "1".into()), ("B".into(), "2".into())];
+        assert_eq!(pairs, Pairs::from(wanted));
+        assert_eq!(lines, [2, 7, 8, 9]);
+    }
+
+    #[test]
+    fn other_encodings_get_a_warning_only_in_a_value() {
+        let (pairs, lines) = read_with_warnings(b"# Gr\xf6\xdfe\r\nA=1 # \xf6\r\nB=\xe9\x80!\r\n");
+        assert_eq!(pairs["A"], "1");
+        assert_eq!(pairs["B"], "\u{fffd}\u{fffd}!");
+        assert_eq!(lines, [3]);
+
+        let (pairs, lines) = read_with_warnings(b"\xff\xfeA\0=\0\xf6\0");
+        assert_eq!(pairs["A"], "ö");
+        assert!(lines.is_empty());
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::canonical::Canonical;
 use crate::diagnostic::{Diagnostic, Position, Result};
@@ -125,8 +126,8 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    /// Returns the text of a file that is named at `at`, or `None` if there is no such file.
-    fn read_optional(&mut self, path: &Path, at: Option<&Position>) -> Result<Option<String>> {
+    /// Returns the content of a file that is named at `at`, or `None` if there is no such file.
+    fn read_optional(&mut self, path: &Path, at: Option<&Position>) -> Result<Option<Vec<u8>>> {
         use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
 
         let bytes = match self.files.read(path) {
@@ -143,10 +144,10 @@ impl Loader<'_> {
             }
         };
         self.report.budget.spend(1, bytes.len(), at)?;
-        text::decode(&path.into(), &bytes).map(Some)
+        Ok(Some(bytes))
     }
 
-    fn read(&mut self, path: &Path, at: Option<&Position>) -> Result<String> {
+    fn read(&mut self, path: &Path, at: Option<&Position>) -> Result<Vec<u8>> {
         let missing =
             || Diagnostic::at(at, format!("cannot read {}: no such file", path.display()));
         self.read_optional(path, at)?.ok_or_else(missing)
@@ -156,12 +157,9 @@ impl Loader<'_> {
     fn parse(&mut self, paths: &[PathBuf], at: Option<&Position>) -> Result<Vec<Node>> {
         let mut documents = Vec::new();
         for path in paths {
-            let text = self.read(path, at)?;
-            documents.extend(yaml::parse(
-                &path.as_path().into(),
-                &text,
-                &mut self.report,
-            )?);
+            let file: Arc<Path> = path.as_path().into();
+            let text = text::decode(&file, &self.read(path, at)?)?;
+            documents.extend(yaml::parse(&file, &text, &mut self.report)?);
         }
         Ok(documents)
     }

@@ -8,14 +8,25 @@ use crate::diagnostic::{Diagnostic, Position, Result};
 /// Returns the text of a file in UTF-8 or UTF-16, without a byte-order mark and with `\n` at the
 /// ends of its lines.
 pub(crate) fn decode(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
+    decode_with(file, bytes, utf8)
+}
+
+/// Decodes a file of variables, which may have any encoding that extends ASCII. Each byte that is
+/// not UTF-8 becomes U+FFFD, which is also what a container gets from Compose.
+pub(crate) fn decode_lossy(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
+    decode_with(file, bytes, |bytes| (lossy_utf8(bytes), true))
+}
+
+fn decode_with(
+    file: &Arc<Path>,
+    bytes: &[u8],
+    unless_utf16: fn(&[u8]) -> (String, bool),
+) -> Result<String> {
     // Without a mark, the first character tells the encoding, because it is ASCII.
     let (text, is_whole) = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => utf16(bytes, u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, _, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-            (valid.to_owned(), valid.len() == bytes.len())
-        }
+        _ => unless_utf16(bytes),
     };
     let text = text
         .trim_start_matches('\u{feff}')
@@ -30,6 +41,22 @@ pub(crate) fn decode(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
     position.advance(&text[..end]);
     let message = "the file is not text in UTF-8 or UTF-16; save it as UTF-8";
     Err(Diagnostic::at(Some(&position), message))
+}
+
+/// Returns the text up to the first invalid byte, and whether that is the whole text.
+fn utf8(bytes: &[u8]) -> (String, bool) {
+    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    (valid.to_owned(), valid.len() == bytes.len())
+}
+
+/// Replaces each invalid byte as Go does. `String::from_utf8_lossy` replaces up to three at once.
+fn lossy_utf8(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    text
 }
 
 /// Returns the text up to the first invalid character, and whether that is the whole text.

@@ -21,12 +21,12 @@ impl Loader<'_> {
     ) -> Result<()> {
         let mut pairs = Pairs::new();
         for path in files {
-            let text = self.read(path, at)?;
+            let bytes = self.read(path, at)?;
             let file = path.as_path().into();
             let outer = |name: &str| environment.get(name).cloned();
             dotenv::parse(
                 &file,
-                &text,
+                &bytes,
                 Syntax::Compose,
                 &outer,
                 &mut pairs,
@@ -125,7 +125,7 @@ impl Loader<'_> {
                 &item.text().map_or(file.path, PathBuf::from),
             );
             let at = item.position.as_ref();
-            let text = match file.required {
+            let bytes = match file.required {
                 Some(false) => self.read_optional(&path, at)?.unwrap_or_default(),
                 _ => self.read(&path, at)?,
             };
@@ -134,7 +134,7 @@ impl Loader<'_> {
             let syntax = if is_raw { Syntax::Raw } else { Syntax::Compose };
             dotenv::parse(
                 &path.into(),
-                &text,
+                &bytes,
                 syntax,
                 &outer,
                 &mut pairs,
