@@ -8,7 +8,7 @@ use std::fmt::Display;
 use crate::diagnostic::{Diagnostic, Result, suggestion};
 use crate::model::{Document, Service};
 use crate::node::{Node, Tag, Value};
-use crate::paths::Folders;
+use crate::paths::{self, Folders};
 use crate::report::Report;
 use crate::shape::{Shape, Typed};
 use crate::{merge, short, units};
@@ -44,11 +44,30 @@ impl Canonical<'_> {
                 if parent.text_of(condition) == Some("bind")
                     && let Some(path) = parent.get_mut(key)
                 {
-                    self.child(key, path, &Shape::Path)?;
+                    self.bind_source(key, path)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Resolves the path on the host that a bind mounts.
+    fn bind_source(&mut self, key: &str, path: &mut Node) -> Result<()> {
+        if path.text().is_some_and(paths::is_of_windows) {
+            self.warn(
+                path,
+                "the bind has a path of Windows, which Linux cannot mount",
+            );
+            return Ok(());
+        }
+        if key == "source" && path.text() == Some("") {
+            self.warn(
+                path,
+                "the source is empty, so the bind mounts the project's folder",
+            );
+            path.value = Value::from(".");
+        }
+        self.child(key, path, &Shape::Path)
     }
 
     fn error(&self, node: &Node, message: impl Display) -> Diagnostic {
@@ -108,7 +127,12 @@ impl Canonical<'_> {
             Shape::Ulimit if node.is_map() => self.record(node, &SOFT_AND_HARD)?,
             Shape::Ulimit => self.value(node, &LIMIT)?,
             shape => {
-                let value = scalar::convert(&self.text(node)?, &node.value, shape, self.folders);
+                let text = self.text(node)?;
+                if matches!(shape, Shape::Path | Shape::Context) && paths::names_user(&text) {
+                    let message = format!("{text:?} is read as \"~/{}\"", &text[1..]);
+                    self.warn(node, &message);
+                }
+                let value = scalar::convert(&text, &node.value, shape, self.folders);
                 node.value = value.map_err(|message| self.error(node, message))?;
                 node.spelling = None;
             }
@@ -128,6 +152,11 @@ impl Canonical<'_> {
             return Err(self.expected("a mapping", node));
         };
 
+        if shape.key("bind").is_some()
+            && let Some(message) = short::mount_warning(&text)
+        {
+            self.warn(node, &message);
+        }
         node.value = expand(&text, node)
             .map_err(|message| self.error(node, message))?
             .value;

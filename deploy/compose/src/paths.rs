@@ -13,13 +13,12 @@ pub(crate) struct Folders<'a> {
 impl Folders<'_> {
     pub(crate) fn resolve(&self, path: &str) -> Result<String, String> {
         let resolved = match (path.strip_prefix('~'), self.base) {
-            (Some(rest), _) if rest.is_empty() || rest.starts_with('/') => {
+            (Some(rest), _) => {
                 let home = self
                     .home
                     .ok_or("cannot expand ~, because HOME is not set")?;
                 join(Path::new(home), Path::new(rest.trim_start_matches('/')))
             }
-            (Some(_), _) => return Err(format!("cannot expand {path:?}; write the whole path")),
             (None, Some(base)) if !path.is_empty() && !path.starts_with('/') => {
                 join(base, Path::new(path))
             }
@@ -27,6 +26,20 @@ impl Folders<'_> {
         };
         let text = resolved.to_str().map(str::to_owned);
         text.ok_or_else(|| format!("the path {} is not Unicode", resolved.display()))
+    }
+}
+
+/// Returns whether a path begins like `~anna`. A shell takes that for a user's home, but Compose
+/// takes it for `~/anna`.
+pub(crate) fn names_user(path: &str) -> bool {
+    matches!(path.as_bytes(), [b'~', next, ..] if *next != b'/')
+}
+
+/// Returns whether a path begins with a drive or a share of Windows.
+pub(crate) fn is_of_windows(path: &str) -> bool {
+    match path.as_bytes() {
+        [drive, b':', b'/' | b'\\', ..] => drive.is_ascii_alphabetic(),
+        bytes => bytes.starts_with(br"\\"),
     }
 }
 

@@ -6,7 +6,7 @@ mod mount;
 mod port;
 
 pub(crate) use command::words;
-pub(crate) use mount::{device, mount, mount_point};
+pub(crate) use mount::{device, mount, mount_point, mount_warning};
 pub(crate) use port::{address, ports, protocol, published};
 
 use crate::model::Condition;

@@ -47,7 +47,12 @@ fn wrong_values_are_refused_with_their_column() {
             "expected an IP address",
         ),
         ("ports: [{published: 1}]", 11, "\"target\" is missing"),
-        ("volumes: ['.:/a:r0']", 13, "unknown option \"r0\""),
+        ("volumes: [':/a']", 13, "expected [SOURCE:]TARGET"),
+        (
+            "volumes: [{type: bind, target: /a}]",
+            13,
+            "\"source\" is missing",
+        ),
         (
             "volumes: ['dta:/a']\nvolumes: {data: }",
             13,
@@ -111,6 +116,55 @@ fn a_comment_needs_no_space_after_a_quote_or_bracket() {
     let positions = project.warnings.iter().flat_map(|one| &one.position);
     let places = Vec::from_iter(positions.map(|one| (one.line, one.column)));
     assert_eq!(places, [(4, 15), (5, 17), (6, 10), (7, 15)]);
+}
+
+#[test]
+fn odd_mounts_are_read_with_a_warning() {
+    for (mount, source, is_read_only, wanted) in [
+        ("'./s:/t:roz'", "/app/s", true, "\"roz\" is read as ro"),
+        ("'./s:/t:z, RO'", "/app/s", true, "\" RO\" is read as ro"),
+        ("'./s:/t:read-only'", "/app/s", true, "is read as ro"),
+        ("'./s:/t:rwz'", "/app/s", false, "\"rwz\" has no effect"),
+        ("'./s:/t:/mnt/ro'", "/app/s", false, "has no effect"),
+        (r"'C:\s:/t'", r"C:\s", false, "path of Windows"),
+        ("'c:/s:/t'", "c:/s", false, "path of Windows"),
+        ("'C:/s:/t:ro'", "C:/s", true, "path of Windows"),
+        (r"'\\host\s:/t'", r"\\host\s", false, "path of Windows"),
+        ("'~.ssh:/t'", "/home/me/.ssh", false, "as \"~/.ssh\""),
+        (
+            "{type: bind, source: '${S-}', target: /t}",
+            "/app",
+            false,
+            "project's folder",
+        ),
+    ] {
+        let keys = format!("volumes: [{mount}]");
+        let project = loaded(&options(), &[(MAIN, &service(&keys))]);
+        let read = &project.services["a"].volumes[0];
+        assert_eq!(read.r#type.as_str(), "bind", "{mount}");
+        assert_eq!(read.source.as_deref(), Some(source), "{mount}");
+        assert_eq!(read.target, "/t", "{mount}");
+        assert_eq!(read.read_only, is_read_only, "{mount}");
+
+        let [warning] = &project.warnings[..] else {
+            panic!("{mount}: {:?}", project.warnings);
+        };
+        let text = warning.to_string();
+        assert!(
+            text.starts_with("/app/compose.yaml:4:") && text.contains(wanted),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_volume_of_one_letter_is_no_drive() {
+    let keys = "volumes: ['v:/a', 'v:/b:ro,cached']\nvolumes: {v: }";
+    let project = loaded(&options(), &[(MAIN, &service(keys))]);
+    let mounts = &project.services["a"].volumes;
+    let sources = Vec::from_iter(mounts.iter().map(|one| one.source.as_deref()));
+    assert_eq!(sources, [Some("v"); 2]);
+    assert!(project.warnings.is_empty(), "{:?}", project.warnings);
 }
 
 #[test]
