@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use shoal_api_types::{
     EndpointSpec, Ipam, IpamPool, NetworkAttachmentConfig, NetworkCreate, PortConfig,
 };
+use shoal_proto::encryption;
 
 use super::{Converter, text};
 use crate::Project;
@@ -13,6 +14,9 @@ use crate::diagnostic::{Diagnostic, Result};
 use crate::model::{self, Network, Port};
 
 const INTERFACE_OPTION: &str = "com.docker.network.endpoint.ifname";
+const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+/// The address of the ports that name none.
+const BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 /// The networks that each node has. They resolve no names, so they take no aliases.
 const PREDEFINED: [&str; 2] = ["host", "bridge"];
@@ -33,17 +37,39 @@ pub(super) fn requests(project: &Project, warnings: &mut Vec<Diagnostic>) -> Vec
             let message = "a bridge does not connect nodes, so the stack gets an overlay network";
             warnings.push(project.diagnostic(&["networks", key, "driver"], message));
         }
+        for name in network.driver_opts.keys() {
+            if is_bridge_option(network, name) && name != BINDING_OPTION {
+                let path = ["networks", key.as_str(), "driver_opts", name.as_str()];
+                let message = "an option of bridges has no effect on the stack's overlay network";
+                warnings.push(project.diagnostic(&path, message));
+            }
+        }
         requests.push(request(network));
     }
     requests
 }
 
+/// Returns whether a driver option is meant for the bridge that the network is on one machine.
+/// Other unknown options reach the managers, which refuse a misspelled `encrypted`.
+fn is_bridge_option(network: &Network, name: &str) -> bool {
+    match network.driver.as_deref() {
+        Some("bridge") => name != MTU_OPTION && name != encryption::OPTION,
+        None | Some("overlay") => name
+            .strip_prefix("com.docker.network.")
+            .is_some_and(|rest| !rest.starts_with("driver.")),
+        Some(_) => false,
+    }
+}
+
 fn request(network: &Network) -> NetworkCreate {
     let driver = network.driver.as_deref().filter(|name| *name != "bridge");
+    let mut options = network.driver_opts.clone();
+    options.retain(|name, _| !is_bridge_option(network, name));
+
     NetworkCreate {
         name: network.name.clone(),
         driver: driver.unwrap_or("overlay").to_owned(),
-        options: Some(network.driver_opts.clone()),
+        options: Some(options),
         labels: Some(network.labels.clone()),
         internal: network.internal,
         attachable: network.attachable,
@@ -122,11 +148,12 @@ impl Converter<'_> {
     pub(super) fn port_scopes(&self) -> Result<Vec<String>> {
         let mut scopes = BTreeSet::new();
         let mut public = BTreeSet::new();
+        let default_address = self.default_address();
         for (index, port) in self.service.ports.iter().enumerate() {
             let refusal = |message| self.diagnostic(&["ports", &index.to_string()], message);
             for one in published(port).map_err(refusal)? {
                 let name = format!("{}/{}", one.published_port, one.protocol);
-                match address(port) {
+                match address(port, default_address) {
                     Some(address) if one.published_port == 0 => {
                         return Err(refusal(format!(
                             "in a stack, a port on {address} needs a published number"
@@ -142,6 +169,17 @@ impl Converter<'_> {
         Ok(scopes
             .map(|(name, address)| format!("{name}={address}"))
             .collect())
+    }
+
+    /// Returns the address to which a network of the service binds ports. Without that option, a
+    /// port that is private on one machine would open to the whole network.
+    fn default_address(&self) -> Option<&str> {
+        let keys = self.service.networks.keys();
+        keys.filter_map(|key| self.project.networks.get(key))
+            .filter(|network| !network.external)
+            .filter_map(|network| network.driver_opts.get(BINDING_OPTION))
+            .map(String::as_str)
+            .find(|text| !text.is_empty())
     }
 
     pub(super) fn endpoint(&self) -> Result<EndpointSpec> {
@@ -172,9 +210,10 @@ impl Converter<'_> {
 }
 
 /// Returns the address of a port; `None` means all addresses.
-fn address(port: &Port) -> Option<&str> {
+fn address<'a>(port: &'a Port, default: Option<&'a str>) -> Option<&'a str> {
     let is_any = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    port.host_ip.as_deref().filter(|text| !is_any(text))
+    let given = port.host_ip.as_deref().or(default);
+    given.filter(|text| !is_any(text))
 }
 
 /// As in `docker stack deploy`, every port of a published range leads to the target.

@@ -207,11 +207,40 @@ services:
   web: {image: app, links: [db, 'db:sql']}
 networks: {default: {driver: bridge}}";
     let Conversion { request, warnings } = converted(file).unwrap();
-    let lines = warnings
-        .iter()
-        .map(|one| one.position.as_ref().unwrap().line);
-    assert_eq!(Vec::from_iter(lines), [3, 4, 5], "{warnings:?}");
+    assert_eq!(warned_lines(&warnings), [3, 4, 5], "{warnings:?}");
     assert_eq!(request.networks[0].driver, "overlay");
+}
+
+fn warned_lines(warnings: &[Diagnostic]) -> Vec<usize> {
+    let positions = warnings.iter().flat_map(|one| &one.position);
+    positions.map(|one| one.line).collect()
+}
+
+#[test]
+fn options_of_bridges_get_a_warning_and_ports_keep_their_address() {
+    let file = "
+services:
+  web: {image: app, networks: [back, front], ports: ['80:80', '0.0.0.0:81:81']}
+networks:
+  back:
+    driver: bridge
+    driver_opts:
+      com.docker.network.bridge.name: br0
+      com.docker.network.driver.mtu: 1400
+      com.docker.network.bridge.host_binding_ipv4: 127.0.0.1
+  front:
+    driver_opts:
+      com.docker.network.bridge.enable_icc: 'true'
+      encrpyted: ''";
+    let Conversion { request, warnings } = converted(file).unwrap();
+    assert_eq!(warned_lines(&warnings), [6, 8, 13], "{warnings:?}");
+    let options = Vec::from_iter(request.networks.iter().map(|one| &one.options));
+    assert_eq!(
+        json!(options),
+        json!([{"com.docker.network.driver.mtu": "1400"}, {"encrpyted": ""}])
+    );
+    let labels = &request.services[0].spec.labels;
+    assert_eq!(labels["shoal.publish-on"], "80/tcp=127.0.0.1");
 }
 
 #[test]
