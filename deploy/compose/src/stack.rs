@@ -32,12 +32,13 @@ pub use takeover::{changed_commands, changed_variables};
 #[derive(Debug)]
 pub struct Conversion {
     pub request: StackRequest,
-    /// One warning for each key that has no effect in a stack.
+    /// One warning for each key that has no effect in a stack, or another than on one machine.
     pub warnings: Vec<Diagnostic>,
 }
 
 /// Converts a project. `files` provides its secrets, configs and seccomp profiles.
 pub fn convert(project: &Project, files: &dyn Files) -> Result<Conversion> {
+    refuse_equal_names(project)?;
     let mut warnings = keys::STACK.check(project)?;
     let mut services = Vec::new();
     for (key, service) in &project.services {
@@ -76,9 +77,25 @@ pub fn to_yaml(mut project: Project) -> String {
     project.to_yaml()
 }
 
-/// Returns the name that a service of a file has in the cluster.
+/// Returns the name that a service of a file has in the cluster. Such a name cannot have dots, but
+/// the key resolves as it is, because it is also an alias.
 pub fn service_name(stack: &str, key: &str) -> String {
-    format!("{stack}_{key}")
+    format!("{stack}_{}", key.replace('.', "-"))
+}
+
+/// Fails if two keys give one name. A disabled service counts, because a deployment with its
+/// profile would replace the other service.
+fn refuse_equal_names(project: &Project) -> Result<()> {
+    let mut owners = BTreeMap::new();
+    for key in project.services.keys().chain(project.disabled.keys()) {
+        let name = service_name(&project.name, key);
+        if let Some(owner) = owners.insert(name.clone(), key) {
+            let message =
+                format!("{owner} is also named {name} in the cluster; rename one of them");
+            return Err(project.diagnostic(&["services", key], message));
+        }
+    }
+    Ok(())
 }
 
 /// The conversion of one service. The paths of its diagnostics begin below the service.

@@ -114,6 +114,38 @@ fn a_stack_of_docker_is_taken_over_without_a_new_task() -> anyhow::Result<()> {
     lab.down()
 }
 
+const DOTTED: &str = r#"
+services:
+  db.shop.test:
+    image: page:1
+    command: sh -c 'echo started; exec sleep 600'
+    stop_signal: SIGKILL
+  web:
+    image: page:1
+    command: sh -c 'until nslookup -type=a db.shop.test. | grep -q ^Name; do sleep 1; done; echo found; exec sleep 600'
+    stop_signal: SIGKILL
+    dns: [127.0.0.1]
+    depends_on: [db.shop.test]
+networks:
+  default:
+    driver_opts: {com.docker.network.bridge.name: "shop0"}
+"#;
+
+#[test]
+fn a_service_with_dots_in_its_name_resolves() -> anyhow::Result<()> {
+    let lab = Lab::up("stack-dots", 1, 0)?;
+    let shop = Shop::new(&lab)?;
+    shop.write("compose.yaml", DOTTED)?;
+    shop.shoal("deploy --detach --resolve-image never shop")?;
+    shop.await_log("| found", 1)?;
+    until(60, "the log is found by the file's name", || {
+        let log = shop.shoal("logs shop db.shop.test")?;
+        ensure!(log.contains("started") && !log.contains("found"), "{log}");
+        Ok(())
+    })?;
+    lab.down()
+}
+
 const RISKY: &str = "
 services:
   db:

@@ -25,8 +25,16 @@ impl Converter<'_> {
             log_driver: service.logging.as_ref().map(log_driver),
             ..TaskSpec::default()
         };
+        let name = service_name(&self.project.name, self.key);
+        if self.key.contains('.') {
+            let message = format!(
+                "the cluster names the service {name}, and {} resolves on its networks",
+                self.key
+            );
+            self.warn(&[], message);
+        }
         let spec = ServiceSpec {
-            name: service_name(&self.project.name, self.key),
+            name,
             labels: self.labels()?,
             task_template,
             mode: self.mode()?,

@@ -244,6 +244,27 @@ networks:
 }
 
 #[test]
+fn a_name_with_dots_becomes_an_alias() {
+    let file = "services: {db.local: {image: db}, web: {image: app, depends_on: [db.local]}}";
+    let Conversion { request, warnings } = converted(file).unwrap();
+    let db = &request.services[0].spec;
+    assert_eq!(db.name, "shop_db-local");
+    assert_eq!(db.task_template.networks[0].aliases, ["db.local"]);
+    assert!(request.services[1].depends_on.contains_key(&db.name));
+    assert!(warnings[0].message.contains(&db.name), "{warnings:?}");
+}
+
+#[test]
+fn keys_that_give_one_name_are_refused() {
+    for keys in ["", ", profiles: [debug]"] {
+        let file = format!("services:\n  a-b: {{image: app}}\n  a.b: {{image: app{keys}}}");
+        let error = converted(&file).unwrap_err().to_string();
+        let wanted = "/shop/compose.yaml:3:3: services.a.b: a-b is also named shop_a-b";
+        assert!(error.starts_with(wanted), "{error}");
+    }
+}
+
+#[test]
 fn impossible_values_are_refused_with_their_position() {
     for (keys, words) in [
         ("ports: ['127.0.0.1::80']", "needs a published number"),

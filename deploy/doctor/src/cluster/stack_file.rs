@@ -8,7 +8,12 @@ use crate::shell::quote;
 /// Returns the key of a service in its stack's file; `None` if no file can define the service.
 pub(super) fn service_key(spec: &ServiceSpec) -> Option<&str> {
     let stack = spec.labels.get(NAMESPACE_LABEL)?;
-    spec.name.strip_prefix(stack.as_str())?.strip_prefix('_')
+    let name = spec.name.strip_prefix(stack.as_str())?.strip_prefix('_')?;
+
+    // The name has dashes for the dots of the key, and the key is the last alias on each network.
+    let mut aliases = spec.task.networks.iter().flat_map(|one| &one.aliases);
+    let key = aliases.rfind(|alias| alias.replace('.', "-") == name);
+    Some(key.map_or(name, String::as_str))
 }
 
 /// Puts lines below a path of keys.
