@@ -61,6 +61,7 @@ pub fn convert(project: &Project, files: &dyn Files) -> Result<Conversion> {
         configs: payloads::configs(project, files)?,
         ..StackRequest::default()
     };
+    warnings.extend(mounts::local_binds(project));
     warnings.sort();
     Ok(Conversion { request, warnings })
 }

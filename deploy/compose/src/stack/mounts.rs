@@ -1,12 +1,52 @@
 //! The keys `volumes` and `tmpfs` of a service. A stack has no volumes of its own: each node
 //! creates a volume from the mount when a task needs it.
 
+use std::path::Path;
+
 use shoal_model::{BindOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::{Converter, text};
-use crate::diagnostic::Result;
+use crate::Project;
+use crate::diagnostic::{Diagnostic, Result};
 use crate::model::{self, MountType};
+
+/// Returns a warning for each bind whose source is in the project's folder.
+pub(super) fn local_binds(project: &Project) -> Vec<Diagnostic> {
+    // A project in `/` has all paths of the nodes below it.
+    let folder = &project.directory;
+    let is_local = |path: &str| folder.parent().is_some() && Path::new(path).starts_with(folder);
+
+    let mut warnings = Vec::new();
+    for (key, service) in &project.services {
+        for (index, mount) in service.volumes.iter().enumerate() {
+            if let Some(path) = host_path(project, mount).filter(|path| is_local(path)) {
+                let message = format!(
+                    "{path} is in the project's folder on this machine, and is not sent to the \
+                     nodes: put the files into a config, a volume or the image, or bind a path \
+                     that the nodes have"
+                );
+                let index = index.to_string();
+                warnings.push(project.diagnostic(&["services", key, "volumes", &index], message));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns the path on the host that a mount binds, directly or through the options of its volume.
+fn host_path<'a>(project: &'a Project, mount: &'a model::Mount) -> Option<&'a str> {
+    let source = mount.source.as_deref()?;
+    if mount.r#type == MountType::Bind {
+        return Some(source);
+    }
+    let options = &project.volumes.get(source)?.driver_opts;
+    let is_bind = options.get("o")?.split(',').any(|word| word == "bind");
+    options
+        .get("device")
+        .filter(|_| is_bind)
+        .map(String::as_str)
+}
 
 impl Converter<'_> {
     pub(super) fn mounts(&self) -> Result<Vec<Mount>> {

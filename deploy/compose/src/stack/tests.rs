@@ -155,10 +155,10 @@ fn limits_for_one_machine_apply() {
 fn only_the_long_form_of_a_bind_creates_its_source() {
     let long = "{type: bind, source: /b, target: /b, bind: {create_host_path: true}}";
     let mut spec = spec(&format!(
-        "volumes: ['./a:/a', {long}], tmpfs: '/c:exec,uid=1'"
+        "volumes: ['/a:/a', {long}], tmpfs: '/c:exec,uid=1'"
     ));
     let expected = json!([
-        {"Type": "bind", "Source": "/shop/a", "Target": "/a"},
+        {"Type": "bind", "Source": "/a", "Target": "/a"},
         {"Type": "bind", "Source": "/b", "Target": "/b", "BindOptions": {"CreateMountpoint": true}},
         {"Type": "tmpfs", "Target": "/c", "TmpfsOptions": {"Options": [["exec"], ["uid", "1"]]}},
     ]);
@@ -262,6 +262,30 @@ fn keys_that_give_one_name_are_refused() {
         let wanted = "/shop/compose.yaml:3:3: services.a.b: a-b is also named shop_a-b";
         assert!(error.starts_with(wanted), "{error}");
     }
+}
+
+#[test]
+fn a_bind_below_the_folder_of_the_project_gets_a_warning() {
+    let file = "
+services:
+  web:
+    image: app
+    volumes:
+      - ./nginx.conf:/a:ro
+      - /shop/html:/b
+      - bound:/c
+      - /shopping:/d
+      - data:/e
+volumes:
+  bound: {driver_opts: {type: none, o: bind, device: ./data}}
+  data:";
+    let warnings = converted(file).unwrap().warnings;
+    assert_eq!(warned_lines(&warnings), [6, 7, 8], "{warnings:?}");
+    let message = &warnings[0].message;
+    assert!(
+        message.contains("/shop/nginx.conf") && message.contains("a config"),
+        "{message}"
+    );
 }
 
 #[test]
