@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use shoal_proto::time::Timestamp;
+use shoal_proto::time::{InvalidTimestamp, Timestamp};
 use shoal_proto::vulnerability::Severity;
 
 use crate::advisory::{Advisory, Affected, Head, Revision};
@@ -80,7 +80,7 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
     }
 
     head.scopes = affected.iter().map(|one| one.scope.clone()).collect();
-    if record.withdrawn.is_some_and(|time| !time.is_empty()) {
+    if record.withdrawn.as_deref().is_some_and(is_set) {
         head.severity = None;
         affected.clear();
     }
@@ -89,7 +89,7 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
 
 impl Record {
     fn head(&self, now: Timestamp) -> Result<Head, String> {
-        let modified = Timestamp::parse(&self.modified);
+        let modified = parse_time(&self.modified);
         let revision = Revision {
             removals: 0,
             modified: modified.map_err(|error| format!("modified: {error}"))?,
@@ -169,6 +169,19 @@ impl Specific {
             .into_iter()
             .filter_map(Value::as_str)
             .find_map(of_word)
+    }
+}
+
+/// Returns whether a member names a time. Programs in Go write the year 1 for a time that is not set.
+fn is_set(time: &str) -> bool {
+    !time.is_empty() && !time.starts_with("0001-")
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, InvalidTimestamp> {
+    if is_set(text) {
+        Timestamp::parse(text)
+    } else {
+        Ok(Timestamp::ZERO)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ecosystem::Ecosystem;
-use crate::version::Version;
+use crate::version::{Version, begins_with, leading_numbers};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -28,7 +28,7 @@ pub(crate) enum Verdict<'a> {
     Affected {
         fix: Option<&'a str>,
     },
-    /// The installed version or a bound of a range is not valid in the ecosystem.
+    /// The installed version is not valid in the ecosystem, or has no order with a bound that is not valid.
     Incomparable,
 }
 
@@ -42,6 +42,7 @@ impl Versions {
         for range in ranges
             .iter()
             .filter_map(|events| Range::parse(ecosystem, events))
+            .filter(|range| range.rounded.is_empty())
         {
             let is_outside = |version: Version<'_>| !range.contains(&version);
             listed.retain(|text| Version::parse(ecosystem, text).is_none_or(is_outside));
@@ -59,7 +60,7 @@ impl Versions {
                         fix: range.fix_after(version),
                     };
                 }
-                (Some(_), Some(_)) => {}
+                (Some(range), Some(_)) if !range.is_vague_about(installed) => {}
                 _ => verdict = Verdict::Incomparable,
             }
         }
@@ -86,27 +87,51 @@ struct Range<'a> {
     fixed: Vec<(Version<'a>, &'a str)>,
     last_affected: Vec<Version<'a>>,
     limits: Vec<Version<'a>>,
+    /// The numbers that stand for bounds which are no versions, such as `2.7.1` for `2.7.1-NA`.
+    rounded: Vec<&'a str>,
 }
 
 impl<'a> Range<'a> {
     fn parse(ecosystem: Ecosystem, events: &'a [Event]) -> Option<Self> {
-        let parse = |text| Version::parse(ecosystem, text);
         let mut range = Self::default();
         for (index, event) in events.iter().enumerate() {
+            let version = match event {
+                Event::Introduced(text) if text == "0" => Version::Lowest,
+                Event::Limit(text) if text == "*" => Version::Highest,
+                Event::Introduced(text)
+                | Event::Fixed(text)
+                | Event::LastAffected(text)
+                | Event::Limit(text) => range.bound(ecosystem, text)?,
+            };
+
             match (event, events.get(index + 1)) {
                 // No release had the flaw.
                 (Event::Introduced(start), Some(Event::Fixed(end))) if start == end => {}
-                (Event::Introduced(text), _) if text == "0" => {
-                    range.introduced.push(Version::Lowest)
-                }
-                (Event::Introduced(text), _) => range.introduced.push(parse(text)?),
-                (Event::Fixed(text), _) => range.fixed.push((parse(text)?, text)),
-                (Event::LastAffected(text), _) => range.last_affected.push(parse(text)?),
-                (Event::Limit(text), _) if text == "*" => range.limits.push(Version::Highest),
-                (Event::Limit(text), _) => range.limits.push(parse(text)?),
+                // The fix may not sort after the start, so the range would never end.
+                (Event::Introduced(start), Some(Event::Fixed(end)))
+                    if lack_order(ecosystem, start, end) => {}
+                (Event::Introduced(_), _) => range.introduced.push(version),
+                (Event::Fixed(text), _) => range.fixed.push((version, text)),
+                (Event::LastAffected(_), _) => range.last_affected.push(version),
+                (Event::Limit(_), _) => range.limits.push(version),
             }
         }
         Some(range)
+    }
+
+    fn bound(&mut self, ecosystem: Ecosystem, text: &'a str) -> Option<Version<'a>> {
+        if let Some(version) = Version::parse(ecosystem, text) {
+            return Some(version);
+        }
+        let (version, numbers) = Version::of_numbers(ecosystem, text)?;
+        self.rounded.push(numbers);
+        Some(version)
+    }
+
+    /// Returns whether only the unreadable end of a bound could tell on which side a version lies.
+    fn is_vague_about(&self, installed: &str) -> bool {
+        let mut rounded = self.rounded.iter();
+        rounded.any(|numbers| begins_with(installed, numbers))
     }
 
     fn contains(&self, version: &Version<'_>) -> bool {
@@ -132,6 +157,12 @@ impl<'a> Range<'a> {
         let first = later.filter(|(fix, _)| !self.contains(fix)).min();
         first.map(|(_, text)| *text)
     }
+}
+
+/// Returns whether two bounds have equal numbers, and one of them is no version.
+fn lack_order(ecosystem: Ecosystem, start: &str, end: &str) -> bool {
+    let is_invalid = |text: &str| Version::parse(ecosystem, text).is_none();
+    leading_numbers(start) == leading_numbers(end) && (is_invalid(start) || is_invalid(end))
 }
 
 #[cfg(test)]
@@ -172,6 +203,45 @@ mod tests {
             assert_eq!(
                 judge(range, &[], installed),
                 expected,
+                "{installed} in {range}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_bound_that_is_no_version_is_compared_by_its_numbers() {
+        for (range, installed, expected) in [
+            ("introduced=0 last_affected=2.7.1-NA", "2.13.0", "safe"),
+            ("introduced=0 last_affected=2.7.1-NA", "2.7.1", "unfixed"),
+            ("introduced=0 fixed=2.7.1-NA", "2.7", "2.7.1-NA"),
+            ("introduced=0 fixed=2.7.1-NA", "2.7.10", "safe"),
+            ("introduced=2.7.1-NA fixed=3", "2.7", "safe"),
+            ("introduced=2.7.1-NA fixed=3", "2.8", "3"),
+            ("introduced=2.7.1-NA fixed=2.7.1", "2.8", "safe"),
+            ("introduced=2.7.1 fixed=2.7.1-NA", "2.8", "safe"),
+        ] {
+            assert_eq!(
+                judge(range, &[], installed),
+                expected,
+                "{installed} in {range}"
+            );
+        }
+    }
+
+    #[test]
+    fn numbers_that_cannot_decide_make_no_version_safe() {
+        for (range, installed) in [
+            ("introduced=0 fixed=2.7.0-NA", "2.7"),
+            ("introduced=0 last_affected=2.7.1-NA", "2.7.1+cu118"),
+            ("introduced=0 last_affected=2.7.x", "2.7.5"),
+            ("introduced=2.7.1-NA", "2.7.1rc1"),
+            ("introduced=2.7.1-NA fixed=2.7.1", "2.7.1rc1"),
+            ("introduced=0 fixed=1f3e5d", "2"),
+            ("introduced=2030-01-01", "2"),
+        ] {
+            assert_eq!(
+                judge(range, &[], installed),
+                "incomparable",
                 "{installed} in {range}"
             );
         }

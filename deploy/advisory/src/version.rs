@@ -12,7 +12,7 @@ mod parts;
 mod tests;
 
 use crate::ecosystem::Ecosystem;
-use parts::{Padded, runs};
+use parts::{Number, Padded, runs};
 
 /// Longer texts are no versions. This also bounds the nesting of Maven's lists.
 const LIMIT_BYTES: usize = 256;
@@ -50,6 +50,33 @@ impl<'a> Version<'a> {
             Ecosystem::RubyGems => gem::parse(text).map(Self::Gem),
         }
     }
+
+    /// Parses as many leading numbers of a text as the ecosystem allows, and returns them, too. A single number may
+    /// begin a date or a commit, so it takes two.
+    pub(crate) fn of_numbers(ecosystem: Ecosystem, text: &'a str) -> Option<(Self, &'a str)> {
+        let mut numbers = leading_numbers(text.get(..LIMIT_BYTES).unwrap_or(text));
+        loop {
+            let (fewer, _) = numbers.rsplit_once('.')?;
+            if let Some(version) = Self::parse(ecosystem, numbers) {
+                return Some((version, numbers));
+            }
+            numbers = fewer;
+        }
+    }
+}
+
+/// Returns `2.7.1` for `v2.7.1-NA`.
+pub(crate) fn leading_numbers(text: &str) -> &str {
+    let text = text.trim().trim_start_matches(['v', 'V']);
+    let (numbers, _) = parts::split_while(text, |one| one.is_ascii_digit() || one == '.');
+    numbers.trim_end_matches('.')
+}
+
+/// Returns whether a version begins with these numbers. Its missing numbers count as zero.
+pub(crate) fn begins_with(version: &str, numbers: &str) -> bool {
+    let own = leading_numbers(version).split('.');
+    let mut pairs = numbers.split('.').zip(own.chain(std::iter::repeat("0")));
+    pairs.all(|(wanted, own)| Number::parse(wanted) == Number::parse(own))
 }
 
 /// Also takes `v1.2`, and Go's own releases such as `go1.21rc2`, which advisories call `1.21.0-rc.2`.

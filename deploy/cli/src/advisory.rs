@@ -173,13 +173,14 @@ fn print(name: &str, counts: &str, change: &AdvisoryChange) -> anyhow::Result<()
 
 fn set_row(context: &Context, set: AdvisorySet) -> Row {
     let status = if set.is_old { "old" } else { "current" };
+    let modified = match human::since(&set.modified_at, context.now()).as_str() {
+        "" => "N/A".to_owned(),
+        span => format!("{span} ago"),
+    };
     row([
         ("Ecosystem", printable(&set.ecosystem)),
         ("Advisories", set.advisories.to_string()),
-        (
-            "Modified",
-            human::since(&set.modified_at, context.now()) + " ago",
-        ),
+        ("Modified", modified),
         ("ModifiedAt", set.modified_at),
         ("Status", status.to_owned()),
     ])

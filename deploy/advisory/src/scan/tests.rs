@@ -170,6 +170,16 @@ fn withdrawn_records_and_commits_match_nothing() {
 }
 
 #[test]
+fn the_year_1_neither_withdraws_a_record_nor_makes_it_current() {
+    let unset = json!({"modified": "0001-01-01T00:00:00Z", "withdrawn": "0001-01-01T00:00:00Z"});
+    let records = [record("A", "npm kelp", unset)];
+    let software = image("", Kind::Npm, &["kelp 1.0.0"]);
+
+    assert_eq!(report(&records, &software, 10).vulnerabilities.len(), 1);
+    assert_eq!(gaps(&records, &software, 10), [OldAdvisories]);
+}
+
+#[test]
 fn jars_match_each_branch_and_their_group_if_they_name_one() {
     let branches = [entry("Maven sea:core 2.12.2"), entry("Maven sea:core 2.15")];
     let mut flaw = record("A", "Maven sea:core", json!({"affected": branches}));
