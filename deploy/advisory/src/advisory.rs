@@ -62,6 +62,33 @@ impl Advisory {
         tombstone.head.revision.removals = removed.revision.removals.saturating_add(1);
         tombstone
     }
+
+    fn is_withdrawn(&self) -> bool {
+        self.affected.is_empty() && !self.head.scopes.is_empty()
+    }
+
+    /// Returns whether no package can match the record, although it is not withdrawn.
+    pub(crate) fn matches_nothing(&self) -> bool {
+        let is_empty = |one: &Affected| one.versions.is_empty(one.scope.ecosystem);
+        !self.is_withdrawn() && self.affected.iter().all(is_empty)
+    }
+
+    /// Adds the stored revision to the stand-in of an invalid one, so that its findings stay beside the gap.
+    pub(crate) fn keep(&mut self, stored: Self) {
+        let mut revision = self.head.revision;
+        if revision.modified.is_zero() {
+            revision.modified = stored.head.revision.modified;
+        }
+
+        if !self.is_withdrawn() {
+            let own = std::mem::replace(self, stored);
+            let mut gaps = own.affected;
+            gaps.retain(|gap| !self.affected.contains(gap));
+            self.affected.extend(gaps);
+            self.head.scopes.extend(own.head.scopes);
+        }
+        self.head.revision = revision;
+    }
 }
 
 impl Head {

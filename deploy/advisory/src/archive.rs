@@ -15,27 +15,61 @@ const RECORD_LIMIT_MIB: u64 = 32;
 
 type Visit<'a> = dyn FnMut(&str, &mut dyn Read) -> Result<(), Error> + 'a;
 
-/// Passes each record to `take`. Fails at the first invalid one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    Download,
+    User,
+}
+
+pub(crate) enum Found {
+    Valid(Advisory),
+    Invalid {
+        /// Begins with the name of the file.
+        reason: String,
+        /// See [`osv::stand_in`].
+        stand_in: Option<Advisory>,
+    },
+}
+
+/// Passes each record to `take`.
+///
+/// Databases publish zip files, whose invalid records no user can mend, so these are passed on, too. Other invalid
+/// records are errors, and so is a user's file for which no gap can stand.
 pub(crate) fn read(
     input: impl Read + Seek,
+    origin: Origin,
     now: Timestamp,
-    mut take: impl FnMut(Advisory) -> Result<(), Error>,
+    mut take: impl FnMut(Found) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut visit = |name: &str, file: &mut dyn Read| {
+    let mut input = BufReader::new(input);
+    let start = input.fill_buf()?;
+    let is_zip = start.starts_with(b"PK");
+    let is_tar = start.get(257..262) == Some(b"ustar") && start.contains(&0);
+
+    let mut visit = |name: &str, file: &mut dyn Read| -> Result<(), Error> {
         if !is_record(name) {
             return Ok(());
         }
-        take(parse(file, now).map_err(|reason| invalid(format!("{name}: {reason}")))?)
+        let bytes = content(file).map_err(|error| invalid(format!("{name}: {error}")))?;
+        let reason = match parse(&bytes, now) {
+            Ok(advisory) => return take(Found::Valid(advisory)),
+            Err(reason) => format!("{name}: {reason}"),
+        };
+
+        let stand_in = osv::stand_in(&bytes, now);
+        if !is_zip || (stand_in.is_none() && origin == Origin::User) {
+            return Err(invalid(reason));
+        }
+        take(Found::Invalid { reason, stand_in })
     };
 
-    let mut input = BufReader::new(input);
-    let start = input.fill_buf()?;
-    if start.starts_with(b"PK") {
+    if is_zip {
         read_zip(input, &mut visit)
-    } else if start.get(257..262) == Some(b"ustar") && start.contains(&0) {
+    } else if is_tar {
         read_tar(input, &mut visit)
     } else {
-        take(parse(&mut input, now).map_err(invalid)?)
+        let advisory = parse(&content(&mut input)?, now).map_err(invalid)?;
+        take(Found::Valid(advisory))
     }
 }
 
@@ -69,16 +103,19 @@ fn is_record(path: &str) -> bool {
     path.to_lowercase().ends_with(".json") && !path.split(['/', '\\']).any(is_hidden)
 }
 
-fn parse(file: &mut dyn Read, now: Timestamp) -> Result<Advisory, String> {
+/// Reads at most one byte more than a record may have.
+fn content(file: &mut dyn Read) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut file = file.take((RECORD_LIMIT_MIB << 20) + 1);
-    file.read_to_end(&mut bytes)
-        .map_err(|error| error.to_string())?;
-    if file.limit() == 0 {
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
+    if bytes.len() as u64 > RECORD_LIMIT_MIB << 20 {
         return Err(format!("a record may have at most {RECORD_LIMIT_MIB} MiB"));
     }
-
-    osv::parse(&bytes, now).map_err(|reason| format!("invalid OSV record: {reason}"))
+    osv::parse(bytes, now).map_err(|reason| format!("invalid OSV record: {reason}"))
 }
 
 fn damaged(error: impl Display) -> Error {

@@ -6,6 +6,7 @@
 //!   their records in any order end up equal, without a leader.
 
 mod digest;
+mod remarks;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -21,10 +22,12 @@ use shoal_proto::codec;
 use shoal_proto::time::Timestamp;
 
 use crate::advisory::{Advisory, Affected, Head};
+use crate::archive::{Found, Origin};
 use crate::ecosystem::{Ecosystem, Scope};
 use crate::{Error, archive};
 
 pub use digest::Digest;
+use remarks::Remarks;
 pub use snapshot::Snapshot;
 use writer::Writer;
 
@@ -78,8 +81,26 @@ impl Database {
     }
 
     /// Adds the OSV records of a zip, tar or JSON file.
-    pub fn import(&self, file: impl Read + Seek, now: Timestamp) -> Result<AdvisoryChange, Error> {
-        let change = self.write(|writer| archive::read(file, now, |one| writer.import(one)))?;
+    pub fn import(
+        &self,
+        file: impl Read + Seek,
+        origin: Origin,
+        now: Timestamp,
+    ) -> Result<AdvisoryChange, Error> {
+        let mut remarks = Remarks::default();
+        let mut change = self.write(|writer| {
+            archive::read(file, origin, now, |found| {
+                remarks.add(&found);
+                match found {
+                    Found::Valid(advisory) => writer.import(advisory),
+                    Found::Invalid { stand_in, .. } => {
+                        stand_in.map_or(Ok(()), |one| writer.import_stand_in(one))
+                    }
+                }
+            })
+        })?;
+
+        remarks.write_to(&mut change);
         if change == AdvisoryChange::default() {
             return Err(Error::Invalid(
                 "the archive contains no records (*.json)".to_owned(),

@@ -15,6 +15,7 @@ mod samples;
 mod scan;
 mod version;
 
+pub use archive::Origin;
 pub use database::{Database, Digest, Removal, Snapshot};
 pub use ecosystem::Ecosystem;
 pub use error::Error;

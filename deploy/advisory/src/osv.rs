@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use shoal_proto::time::{InvalidTimestamp, Timestamp};
 use shoal_proto::vulnerability::Severity;
 
@@ -62,6 +63,22 @@ struct Specific {
     ubuntu_priority: Value,
 }
 
+/// The members that tell which packages an invalid record is about.
+#[derive(Deserialize)]
+struct Outline {
+    id: String,
+    #[serde(default)]
+    modified: Value,
+    #[serde(default)]
+    withdrawn: Value,
+    affected: Option<Vec<Box<RawValue>>>,
+}
+
+#[derive(Deserialize)]
+struct EntryOutline {
+    package: Package,
+}
+
 /// Keeps only the packages of supported ecosystems.
 pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
     let text = str::from_utf8(bytes).map_err(|_| "the file is not text in UTF-8")?;
@@ -85,6 +102,48 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
         affected.clear();
     }
     Ok(Advisory { head, affected })
+}
+
+/// Returns a record that gives each package of an invalid one a gap; `None` if not even the id is readable.
+pub(crate) fn stand_in(bytes: &[u8], now: Timestamp) -> Option<Advisory> {
+    let text = String::from_utf8_lossy(bytes);
+    let outline: Outline = serde_json::from_str(text.trim_start_matches('\u{feff}')).ok()?;
+    check_name(&outline.id).ok()?;
+
+    let entries = outline.affected.iter().flatten();
+    let mut affected = Vec::from_iter(entries.filter_map(|entry| unknown_versions(entry.get())));
+    let modified = outline.modified.as_str().unwrap_or_default();
+    let head = Head {
+        id: outline.id,
+        revision: Revision {
+            removals: 0,
+            modified: parse_time(modified).unwrap_or(Timestamp::ZERO),
+            imported: now,
+        },
+        scopes: affected.iter().map(|one| one.scope.clone()).collect(),
+        ..Head::default()
+    };
+
+    if outline.withdrawn.as_str().is_some_and(is_set) {
+        affected.clear();
+    }
+    Some(Advisory { head, affected })
+}
+
+fn unknown_versions(entry: &str) -> Option<Affected> {
+    let package = serde_json::from_str::<EntryOutline>(entry).ok()?.package;
+    let scope = Scope::of_record(&package.ecosystem)?;
+    check_name(&package.ecosystem).ok()?;
+    check_name(&package.name).ok()?;
+
+    Some(Affected {
+        package: scope.ecosystem.normalize(&package.name),
+        scope,
+        versions: Versions::unknown(),
+        severity: None,
+        urgency: None,
+        needs_ubuntu_pro: false,
+    })
 }
 
 impl Record {

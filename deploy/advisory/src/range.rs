@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::ecosystem::Ecosystem;
 use crate::version::{Version, begins_with, leading_numbers};
 
+/// The only bound of [`Versions::unknown`]. Release 0.3 stores and passes on no new field, but reports a gap for this.
+const UNKNOWN_BOUND: &str = "unknown";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Event {
@@ -48,6 +51,22 @@ impl Versions {
             listed.retain(|text| Version::parse(ecosystem, text).is_none_or(is_outside));
         }
         Self { ranges, listed }
+    }
+
+    /// Returns the versions of an invalid record, with which no version can be compared.
+    pub(crate) fn unknown() -> Self {
+        Self {
+            ranges: vec![vec![Event::Introduced(UNKNOWN_BOUND.to_owned())]],
+            listed: Vec::new(),
+        }
+    }
+
+    /// Returns whether every version is unaffected.
+    pub(crate) fn is_empty(&self, ecosystem: Ecosystem) -> bool {
+        let is_empty = |events: &Vec<Event>| {
+            Range::parse(ecosystem, events).is_some_and(|range| range.is_empty())
+        };
+        self.listed.is_empty() && self.ranges.iter().all(is_empty)
     }
 
     pub(crate) fn judge(&self, ecosystem: Ecosystem, installed: &str) -> Verdict<'_> {
@@ -132,6 +151,10 @@ impl<'a> Range<'a> {
     fn is_vague_about(&self, installed: &str) -> bool {
         let mut rounded = self.rounded.iter();
         rounded.any(|numbers| begins_with(installed, numbers))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.rounded.is_empty() && !self.introduced.iter().any(|start| self.contains(start))
     }
 
     fn contains(&self, version: &Version<'_>) -> bool {

@@ -4,11 +4,12 @@ use std::io::{Cursor, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use shoal_api_types::AdvisoryChange;
 use shoal_proto::time::Timestamp;
 use zip::write::SimpleFileOptions;
 
 use crate::range::Event;
-use crate::{Database, Freshness};
+use crate::{Database, Freshness, Origin};
 
 /// Returns a day of January 2030.
 pub(crate) fn day(number: u32) -> Timestamp {
@@ -70,7 +71,20 @@ pub(crate) fn zip_of(files: &[(&str, &str)]) -> Vec<u8> {
 /// Imports a record on day 20, and returns the number of changes.
 pub(crate) fn import(database: &Database, record: &Value) -> u64 {
     let file = Cursor::new(record.to_string());
-    database.import(file, day(20)).unwrap().changed
+    database
+        .import(file, Origin::User, day(20))
+        .unwrap()
+        .changed
+}
+
+/// Imports a downloaded zip file with the files `0.json`, `1.json` and so on, on day 20.
+pub(crate) fn download(database: &Database, texts: &[String]) -> AdvisoryChange {
+    let names = Vec::from_iter((0..texts.len()).map(|number| format!("{number}.json")));
+    let files = names.iter().zip(texts);
+    let files = Vec::from_iter(files.map(|(name, text)| (name.as_str(), text.as_str())));
+
+    let zip = Cursor::new(zip_of(&files));
+    database.import(zip, Origin::Download, day(20)).unwrap()
 }
 
 pub(crate) fn database(records: &[Value]) -> Database {

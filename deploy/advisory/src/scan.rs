@@ -12,7 +12,7 @@ use shoal_api_types::{ScanReport, Vulnerability};
 use shoal_sbom::{Installed, Kind, Software};
 
 use crate::ecosystem::{Ecosystem, Scope};
-use crate::range::Verdict;
+use crate::range::{Verdict, Versions};
 use crate::{Error, Snapshot};
 
 use finding::Findings;
@@ -157,14 +157,19 @@ impl<'a> Subject<'a> {
 
         let mut findings = Findings::default();
         let mut incomparable = BTreeSet::new();
+        let mut invalid = BTreeSet::new();
         for (id, affected) in &entries {
             match affected.versions.judge(ecosystem, self.version) {
                 Verdict::Unaffected => {}
                 Verdict::Affected { fix } => findings.add(&data.head(id)?, affected, fix),
+                Verdict::Incomparable if affected.versions == Versions::unknown() => {
+                    invalid.insert(id.as_str());
+                }
                 Verdict::Incomparable => drop(incomparable.insert(id.as_str())),
             }
         }
         report.gaps.extend(gaps::of_version(self, &incomparable));
+        report.gaps.extend(gaps::of_invalid(self, &invalid));
 
         for finding in findings.merged() {
             let severity = match finding.severity() {

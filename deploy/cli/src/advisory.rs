@@ -161,6 +161,9 @@ fn print_import(name: &str, change: &AdvisoryChange) -> anyhow::Result<()> {
     if change.unsupported > 0 {
         counts += &format!(", {} of unsupported ecosystems", change.unsupported);
     }
+    if change.skipped > 0 {
+        counts += &format!(", {} skipped", change.skipped);
+    }
     print(name, &counts, change)
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
-use shoal_advisory::{Digest, Removal, Snapshot, Software};
+use shoal_advisory::{Digest, Origin, Removal, Snapshot, Software};
 use shoal_api_types::{AdvisoryChange, AdvisorySet, ScanReport};
 use shoal_engine::Engine;
 use shoal_node::control::NodeControl;
@@ -92,7 +92,9 @@ impl Advisories {
         self: &Arc<Self>,
         file: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<AdvisoryChange, Failure> {
-        Ok(self.pass_on(self.store.import(file).await?).await)
+        Ok(self
+            .pass_on(self.store.import(file, Origin::User).await?)
+            .await)
     }
 
     pub async fn update(self: &Arc<Self>, ecosystem: Ecosystem) -> Result<AdvisoryChange, Failure> {
@@ -117,7 +119,8 @@ impl Advisories {
     }
 
     async fn pass_on(self: &Arc<Self>, mut change: AdvisoryChange) -> AdvisoryChange {
-        change.warnings = spread::after_change(Arc::clone(self)).await;
+        let warnings = spread::after_change(Arc::clone(self)).await;
+        change.warnings.extend(warnings);
         change
     }
 

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::samples::{database, day, import, on_day, plain, record, zip_of};
+use crate::samples::{database, day, download, entry, import, on_day, plain, record, zip_of};
 
 fn sets(database: &Database) -> Vec<String> {
     let sets = database.snapshot().unwrap().sets(on_day(10)).into_iter();
@@ -42,7 +42,9 @@ fn an_import_adds_to_the_earlier_data_and_takes_files_as_people_save_them() {
         ("README.md", "text"),
     ]);
 
-    let change = database.import(Cursor::new(zip), day(20)).unwrap();
+    let change = database
+        .import(Cursor::new(zip), Origin::User, day(20))
+        .unwrap();
     assert_eq!((change.changed, change.unsupported), (1, 1));
     assert_eq!(sets(&database), ["Debian:12 1", "PyPI 1"]);
 }
@@ -60,27 +62,92 @@ fn a_broken_import_names_the_cause_and_changes_nothing() {
         ),
         (beside_good("{}"), "missing field `id`"),
         (
-            beside_good(&good.replace("2030", "May")),
+            good.replace("2030", "May").into_bytes(),
             "modified: invalid",
         ),
         (
-            beside_good(&good.replace("introduced", "fixed")),
+            good.replace("introduced", "fixed").into_bytes(),
             "lacks the event",
         ),
-        (
-            beside_good(&good.replace("reef", r"a\u0000")),
-            "without NUL",
-        ),
+        (good.replace("reef", r"a\u0000").into_bytes(), "without NUL"),
         (beside_good(&good)[..200].to_vec(), "damaged or incomplete"),
         (zip_of(&[("README.md", "")]), "no records"),
         (vec![b' '; 33 << 20], "at most 32 MiB"),
         (b"\xff\xfe{\0".to_vec(), "UTF-8"),
         (Vec::new(), "expected one JSON object"),
     ] {
-        let error = database.import(Cursor::new(file), day(20)).unwrap_err();
+        let error = database
+            .import(Cursor::new(file), Origin::User, day(20))
+            .unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(sets(&database), ["Debian:12 1"]);
     }
+}
+
+#[test]
+fn a_download_skips_and_counts_invalid_records() {
+    let database = database(&[]);
+    let mut texts = vec![
+        plain("A", "npm kelp").to_string(),
+        record("B", "npm reef", json!({"severity": [{}]})).to_string(),
+    ];
+    texts.extend(vec!["{".to_owned(); 11]);
+
+    let change = download(&database, &texts);
+    assert_eq!((change.changed, change.known, change.skipped), (1, 0, 12));
+    assert!(change.warnings[0].starts_with("skipped 1.json: invalid OSV record: missing field"));
+    assert!(change.warnings[0].ends_with("have a gap"));
+    assert!(change.warnings[1].ends_with("no scan shows a gap for it"));
+    assert_eq!(change.warnings[10..], ["skipped 2 more"]);
+
+    let digest = database.snapshot().unwrap().digest().unwrap();
+    let again = download(&database, &texts);
+    assert_eq!((again.changed, again.known, again.skipped), (0, 1, 12));
+    assert_eq!(database.snapshot().unwrap().digest().unwrap(), digest);
+}
+
+#[test]
+fn a_zip_file_of_a_user_may_have_invalid_records_whose_gaps_reach_other_databases() {
+    let first = database(&[]);
+    let odd = record("A", "npm kelp", json!({"modified": 5})).to_string();
+    let zip = Cursor::new(zip_of(&[("A.json", &odd)]));
+    assert_eq!(first.import(zip, Origin::User, day(20)).unwrap().skipped, 1);
+
+    let second = database(&[]);
+    send(&first, &second);
+    let npm = Scope::of_language(Ecosystem::Npm);
+    let about = second.snapshot().unwrap().about(&npm, "kelp").unwrap();
+    assert_eq!(about[0].1.versions, crate::range::Versions::unknown());
+}
+
+#[test]
+fn records_that_can_match_nothing_are_named() {
+    let mut commits = entry("npm kelp 0a1b2c");
+    commits["ranges"][0]["type"] = json!("GIT");
+    let with = |id, affected: Value| record(id, "npm kelp", json!({"affected": affected}));
+    let package = json!({"ecosystem": "npm", "name": "kelp"});
+    let records = [
+        plain("TYPO", "nmp kelp"),
+        plain("RELEASE", "Debian kelp"),
+        plain("EMPTY", "npm kelp 0"),
+        with("NONE", json!([])),
+        with("BARE", json!([{"package": package}])),
+        with("GIT", json!([commits])),
+        with("mixed", json!([commits, entry("npm kelp")])),
+        with(
+            "listed",
+            json!([{"package": package, "versions": ["1.0.0"]}]),
+        ),
+        record(
+            "withdrawn",
+            "npm kelp",
+            json!({"withdrawn": day(9).to_string()}),
+        ),
+    ];
+
+    let change = download(&database(&[]), &records.map(|one| one.to_string()));
+    let expected = "TYPO, RELEASE, EMPTY, NONE, BARE, GIT can match nothing";
+    assert!(change.warnings[0].starts_with(expected), "{change:?}");
 }
 
 #[test]
@@ -141,7 +208,7 @@ proptest! {
                 4 => pass_on(node),
                 modified => {
                     let file = Cursor::new(of_day(&id, &affected, modified).to_string());
-                    all[node].import(file, day(today))?
+                    all[node].import(file, Origin::User, day(today))?
                 }
             };
         }

@@ -21,6 +21,7 @@ pub(super) struct Writer<'a> {
     ratings: Table<'a, Key, Encoded>,
     totals: Table<'a, Key, Encoded>,
     change: AdvisoryChange,
+    has_written: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -32,6 +33,7 @@ impl<'a> Writer<'a> {
             ratings: transaction.open_table(RATINGS)?,
             totals: transaction.open_table(TOTALS)?,
             change: AdvisoryChange::default(),
+            has_written: false,
         })
     }
 
@@ -56,6 +58,19 @@ impl<'a> Writer<'a> {
         self.merge(&new)
     }
 
+    /// Stores the stand-in of an invalid record, without counting it as imported.
+    pub(super) fn import_stand_in(&mut self, mut stand_in: Advisory) -> Result<(), Error> {
+        if let Some(head) = get::<Head>(&self.heads, &stand_in.head.id)? {
+            let affected = affected_by(&head.id, &self.keys, &self.affected)?;
+            stand_in.keep(Advisory { head, affected });
+        }
+
+        let counted = std::mem::take(&mut self.change);
+        self.import(stand_in)?;
+        self.change = counted;
+        Ok(())
+    }
+
     /// Stores a record if its revision is the greatest.
     pub(super) fn merge(&mut self, new: &Advisory) -> Result<(), Error> {
         match get::<Head>(&self.heads, &new.head.id)? {
@@ -71,6 +86,7 @@ impl<'a> Writer<'a> {
         new: Option<&Advisory>,
     ) -> Result<(), Error> {
         self.change.changed += 1;
+        self.has_written = true;
         if let Some(old) = old {
             self.delete(old)?;
         }
@@ -109,7 +125,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn finish(mut self) -> Result<AdvisoryChange, Error> {
-        if self.change.changed == 0 {
+        if !self.has_written {
             return Ok(self.change);
         }
 

@@ -99,12 +99,25 @@ fn unknown_system(software: &Software) -> Option<String> {
 /// `records` are the ids of the records whose ranges gave no answer.
 pub(super) fn of_version(subject: &Subject<'_>, records: &BTreeSet<&str>) -> Option<Gap> {
     let Subject { name, version, .. } = subject;
-    let first = records.first()?;
-    let mut message = format!("cannot compare version \"{version}\" of {name} with {first}");
-    if records.len() > 1 {
-        message += &format!(" and {} more", records.len() - 1);
-    }
+    let records = abridged(records)?;
+    let message = format!("cannot compare version \"{version}\" of {name} with {records}");
     Some(gap(GapKind::Unreadable, message))
+}
+
+/// `records` are the ids of the invalid records that name the package.
+pub(super) fn of_invalid(subject: &Subject<'_>, records: &BTreeSet<&str>) -> Option<Gap> {
+    let name = &subject.name;
+    let records = abridged(records)?;
+    let message = format!("{name} is not checked with the invalid record {records}");
+    Some(gap(GapKind::Unreadable, message))
+}
+
+fn abridged(records: &BTreeSet<&str>) -> Option<String> {
+    let first = records.first()?;
+    Some(match records.len() - 1 {
+        0 => (*first).to_owned(),
+        others => format!("{first} and {others} more"),
+    })
 }
 
 fn gap(kind: GapKind, message: impl Into<String>) -> Gap {

@@ -3,7 +3,7 @@ use shoal_api_types::GapKind::{self, MissingAdvisories, OldAdvisories, UnknownSy
 use shoal_sbom::Source;
 
 use super::*;
-use crate::samples::{database, entry, on_day, plain, record};
+use crate::samples::{database, download, entry, on_day, plain, record};
 
 const CRITICAL: &str = "CVSS:3.1/AV:N/AC:L/PR:N/UI:N/S:U/C:H/I:H/A:H";
 const HIGH: &str = "CVSS:4.0/AV:N/AC:L/AT:N/PR:N/UI:N/VC:H/VI:N/VA:N/SC:N/SI:N/SA:N";
@@ -248,6 +248,38 @@ fn unchecked_software_is_never_clean() {
         (image("", Kind::Npm, &["kelp next"]), Unreadable),
     ] {
         assert_eq!(gaps(&records, &software, 10), [expected], "{software:?}");
+    }
+}
+
+#[test]
+fn an_invalid_record_is_a_gap_of_its_packages_until_it_is_mended_or_withdrawn() {
+    let valid = plain("A", "PyPI kelp 2");
+    let mut odd = valid.clone();
+    odd["affected"][0]["ranges"][0]["events"][1] = json!({});
+    let mut withdrawn = odd.clone();
+    withdrawn["withdrawn"] = json!("2030-01-10T00:00:00Z");
+
+    let database = database(&[]);
+    for (record, findings, gap_count) in [
+        (&odd, 0, 1),
+        (&valid, 1, 0),
+        // The finding of the last valid revision stays.
+        (&odd, 1, 1),
+        (&odd, 1, 1),
+        (&withdrawn, 0, 0),
+    ] {
+        download(&database, &[record.to_string()]);
+        let data = database.snapshot().unwrap();
+        let of =
+            |package: &str| scan(&data, &image("", Kind::Python, &[package]), on_day(10)).unwrap();
+
+        let report = of("Kelp 1");
+        assert_eq!(report.vulnerabilities.len(), findings);
+        assert_eq!(report.gaps.len(), gap_count);
+        for gap in report.gaps {
+            assert_eq!(gap.message, "kelp is not checked with the invalid record A");
+        }
+        assert_eq!(of("reef 1"), ScanReport::default());
     }
 }
 

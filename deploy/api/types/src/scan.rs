@@ -109,5 +109,7 @@ pub struct AdvisoryChange {
     pub known: u64,
     /// These records name no package of a supported ecosystem.
     pub unsupported: u64,
+    /// These records of a zip file are invalid. Scans of their packages have a gap.
+    pub skipped: u64,
     pub warnings: Vec<String>,
 }

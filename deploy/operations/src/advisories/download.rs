@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use shoal_advisory::Ecosystem;
+use shoal_advisory::{Ecosystem, Origin};
 use shoal_api_types::AdvisoryChange;
 use shoal_proto::error::{Failure, chain};
 
@@ -40,7 +40,7 @@ async fn import(advisories: &Advisories, url: &str) -> Result<AdvisoryChange, Fa
 
     let chunks = answer.bytes_stream();
     let chunks = chunks.map_err(|error| Failure::unavailable(chain(&error.without_url())));
-    advisories.store.import(chunks).await
+    advisories.store.import(chunks, Origin::Download).await
 }
 
 pub(super) async fn on_schedule(advisories: &Advisories) {
@@ -55,11 +55,19 @@ pub(super) async fn on_schedule(advisories: &Advisories) {
                 continue;
             }
             match update(advisories, ecosystem).await {
-                Ok(change) => tracing::info!(%ecosystem, change.changed, "updated the advisories"),
+                Ok(change) => log(ecosystem, &change),
                 Err(failure) => tracing::warn!(%failure, "cannot update the advisories"),
             }
         }
         tokio::time::sleep(every.min(CHECK_INTERVAL)).await;
+    }
+}
+
+fn log(ecosystem: Ecosystem, change: &AdvisoryChange) {
+    tracing::info!(%ecosystem, change.changed, "updated the advisories");
+    if change.skipped > 0 {
+        let warnings = change.warnings.join(". ");
+        tracing::warn!(%ecosystem, change.skipped, %warnings, "skipped invalid advisories");
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use parking_lot::Mutex;
-use shoal_advisory::{Database, Ecosystem, Error, Freshness, Snapshot, Software};
+use shoal_advisory::{Database, Ecosystem, Error, Freshness, Origin, Snapshot, Software};
 use shoal_api_types::{AdvisoryChange, ScanReport};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::{blocking, folder_format};
@@ -104,9 +104,10 @@ impl AdvisoryStore {
     pub(super) async fn import(
         self: &Arc<Self>,
         chunks: impl Stream<Item = Result<Bytes, Failure>>,
+        origin: Origin,
     ) -> Result<AdvisoryChange, Failure> {
         let file = self.spool(chunks).await?;
-        self.write(|database| database.import(file, SystemClock.now()))
+        self.write(move |database| database.import(file, origin, SystemClock.now()))
             .await
     }
 
