@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Seek};
 
+use shoal_api_types::{ADVISORY_LIMIT_BYTES, check_advisory_size};
 use shoal_proto::time::Timestamp;
 use zip::ZipReadOptions;
 use zip::read::Config;
@@ -10,8 +11,6 @@ use zip::unstable::read::ZipIterable;
 
 use crate::advisory::Advisory;
 use crate::{Error, osv};
-
-const RECORD_LIMIT_MIB: u64 = 32;
 
 type Visit<'a> = dyn FnMut(&str, &mut dyn Read) -> Result<(), Error> + 'a;
 
@@ -106,15 +105,13 @@ fn is_record(path: &str) -> bool {
 /// Reads at most one byte more than a record may have.
 fn content(file: &mut dyn Read) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let mut file = file.take((RECORD_LIMIT_MIB << 20) + 1);
+    let mut file = file.take(ADVISORY_LIMIT_BYTES + 1);
     file.read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
-    if bytes.len() as u64 > RECORD_LIMIT_MIB << 20 {
-        return Err(format!("a record may have at most {RECORD_LIMIT_MIB} MiB"));
-    }
+    check_advisory_size(bytes.len() as u64).map_err(|failure| failure.message)?;
     osv::parse(bytes, now).map_err(|reason| format!("invalid OSV record: {reason}"))
 }
 

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use shoal_api_types::{AdvisoryChange, AdvisorySet};
+use shoal_api_types::{
+    AdvisoryChange, AdvisorySet, check_advisory_import_size, check_advisory_size,
+};
 
 use crate::container::copy::pack::pack_contents;
 use crate::context::Context;
@@ -104,15 +106,38 @@ impl AdvisoryArgs {
 
 async fn import(context: &Context, path: &Path) -> anyhow::Result<()> {
     let name = path.to_string_lossy();
+    let failed = || format!("cannot import {name:?}");
     let content = if path.is_dir() {
-        pack_contents(records_in(path)?)
+        let records = records_in(path)?;
+        check_sizes(records.iter().map(|(file, _)| file.as_path())).with_context(failed)?;
+        pack_contents(records)
     } else {
-        image::content((name != "-").then_some(path)).await?
+        let file = (name != "-").then_some(path);
+        check_sizes([file.unwrap_or(Path::new("/dev/stdin"))]).with_context(failed)?;
+        image::content(file).await?
     };
 
     let request = context.client.post(format!("{ROUTE}/import"));
     let change = request.query("name", &name).tar(content).decode().await?;
     print_import(&name, &change)
+}
+
+/// Applies the daemon's limits, which it would report only after gigabytes have been sent.
+fn check_sizes<'a>(files: impl IntoIterator<Item = &'a Path>) -> anyhow::Result<()> {
+    let mut total_bytes = 0;
+    for file in files {
+        // An unreadable file gets its error when it is sent.
+        let size_bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        if file
+            .extension()
+            .is_some_and(|end| end.eq_ignore_ascii_case("json"))
+        {
+            check_advisory_size(size_bytes).with_context(|| format!("{file:?}"))?;
+        }
+        total_bytes += size_bytes;
+        check_advisory_import_size(total_bytes)?;
+    }
+    Ok(())
 }
 
 /// Returns the path of each JSON file below `root`, and its name from there. Skips hidden files and folders.
@@ -187,4 +212,34 @@ fn set_row(context: &Context, set: AdvisorySet) -> Row {
         ("ModifiedAt", set.modified_at),
         ("Status", status.to_owned()),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_past_its_limit_is_refused_unread() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, size_bytes, count, expected) in [
+            ("all.zip", 8 << 30, 1, None),
+            ("all.zip", (8 << 30) + 1, 1, Some("larger than 8 GiB")),
+            ("a.json", 32 << 20, 256, None),
+            ("a.json", 32 << 20, 257, Some("larger than 8 GiB")),
+            (
+                "b.JSON",
+                (32 << 20) + 1,
+                1,
+                Some("a record may have at most 32 MiB"),
+            ),
+        ] {
+            let path = folder.path().join(name);
+            let file = std::fs::File::create(&path).unwrap();
+            file.set_len(size_bytes).unwrap();
+
+            let error = check_sizes(vec![path.as_path(); count]).err();
+            let cause = error.map(|error| error.root_cause().to_string());
+            assert_eq!(cause.as_deref(), expected, "{count} of {name}");
+        }
+    }
 }

@@ -159,8 +159,42 @@ fn the_daemon_downloads_on_schedule_and_on_request() -> anyhow::Result<()> {
     );
     ensure!(!error.contains("secret"), "{error}");
 
+    check_repeated_downloads(&lab, &format!("{site}/npm/all.zip"))?;
+
     fs::write(format!("{site}/npm/all.zip"), "PK, cut short")?;
     ensure!(update("npm")?.refused()?.contains("damaged"));
     await_sets(&lab, "m1", "Debian:12=1 npm=1")?;
     lab.down()
+}
+
+/// `zip` has the record `B`, and the daemon has downloaded it.
+fn check_repeated_downloads(lab: &Lab, zip: &str) -> anyhow::Result<()> {
+    let update = || lab.own_cli("m1", "advisory update npm");
+    let records = format!("{}/B", lab.dir());
+    fs::write(format!("{records}/short.json"), "{")?;
+    run("python3", &["-m", "zipfile", "-c", zip, &records])?.ok()?;
+    let first = update()?;
+    ensure!(first.err.contains("skipped B/short.json"), "{first:?}");
+    assert_eq!(first.ok()?, "npm: 0 imported, 1 already known, 1 skipped");
+
+    // The server makes its ETag of the file's size and time, so a download of these blanks would fail.
+    let good = fs::read(zip)?;
+    let modified = fs::metadata(zip)?.modified()?;
+    let replace = |bytes: &[u8]| -> std::io::Result<()> {
+        fs::write(zip, bytes)?;
+        fs::File::open(zip)?.set_modified(modified)
+    };
+    replace(&b" ".repeat(good.len()))?;
+    assert_eq!(
+        update()?.ok()?,
+        "npm: 0 imported, 1 already known, 1 skipped"
+    );
+
+    replace(&good)?;
+    lab.own_cli("m1", "advisory rm npm")?.ok()?;
+    assert_eq!(
+        update()?.ok()?,
+        "npm: 1 imported, 0 already known, 1 skipped"
+    );
+    Ok(())
 }

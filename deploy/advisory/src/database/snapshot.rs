@@ -14,7 +14,7 @@ use shoal_proto::vulnerability::Severity;
 use super::{AFFECTED, COVERAGE, DIGEST, HEADS, KEYS, RATINGS, TOTALS};
 use super::{Digest, Encoded, Key, affected_by, get, package_prefix};
 use crate::advisory::{Advisory, Affected, Head};
-use crate::ecosystem::Scope;
+use crate::ecosystem::{Ecosystem, Scope};
 use crate::{Error, Freshness};
 
 type Table = ReadOnlyTable<Key, Encoded>;
@@ -69,6 +69,18 @@ impl Snapshot {
 
     pub fn digest(&self) -> Result<Digest, Error> {
         Ok(get(&self.totals, DIGEST)?.unwrap_or_default())
+    }
+
+    /// Returns a number that changes with the records of one ecosystem. Reads all records.
+    pub fn checksum_of(&self, ecosystem: Ecosystem) -> Result<u64, Error> {
+        let mut digest = Digest::default();
+        for head in self.heads()? {
+            let head = head?;
+            if head.scopes.iter().any(|scope| scope.ecosystem == ecosystem) {
+                digest.add(&head);
+            }
+        }
+        Ok(digest.checksum())
     }
 
     /// Writes the records that a database with the digest `other` may lack.

@@ -164,6 +164,20 @@ fn a_record_is_replaced_by_edits_but_not_by_older_revisions() {
 }
 
 #[test]
+fn the_checksum_of_an_ecosystem_follows_only_its_records() {
+    let database = database(&[plain("A", "npm kelp")]);
+    let checksum = || database.snapshot().unwrap().checksum_of(Ecosystem::Npm);
+    let first = checksum().unwrap();
+
+    import(&database, &plain("B", "PyPI reef"));
+    assert_eq!(checksum().unwrap(), first);
+    import(&database, &plain("A", "npm eel"));
+    assert_ne!(checksum().unwrap(), first);
+    database.remove("A", Removal::Shared).unwrap();
+    assert_eq!(checksum().unwrap(), 0);
+}
+
+#[test]
 fn databases_exchange_only_their_differences_and_lose_nothing() {
     let first = database(&[plain("A", "npm kelp"), plain("B", "PyPI reef")]);
     let second = database(&[plain("C", "Go eel")]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use http_body_util::BodyExt;
+use shoal_api_types::check_advisory_import_size;
 use shoal_operations::advisories::Ecosystem;
 use shoal_proto::error::Failure;
 
@@ -33,6 +34,9 @@ pub(crate) async fn ecosystems(context: Arc<Context>, _: Request) -> Answer {
 pub(crate) async fn import(context: Arc<Context>, request: Request) -> Answer {
     let name = name_in(&request);
     let failed = |why: Failure| Failure::new(why.kind, format!("cannot import {name:?}: {why}"));
+    if let Ok(size_bytes) = request.header("content-length").parse() {
+        check_advisory_import_size(size_bytes).map_err(failed)?;
+    }
 
     let change = context.operations.advisories.import(chunks(request.body));
     json(&change.await.map_err(failed)?)

@@ -1,6 +1,7 @@
 //! The software in an image, and its known vulnerabilities.
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 use shoal_proto::vulnerability::{Exception, Severity};
 
@@ -112,4 +113,29 @@ pub struct AdvisoryChange {
     /// These records of a zip file are invalid. Scans of their packages have a gap.
     pub skipped: u64,
     pub warnings: Vec<String>,
+}
+
+/// Maximum size of one advisory.
+pub const ADVISORY_LIMIT_BYTES: u64 = 32 << 20;
+/// Maximum size of an import or a download of advisories.
+pub const ADVISORY_IMPORT_LIMIT_BYTES: u64 = 8 << 30;
+
+/// Fails if an advisory is too large.
+pub fn check_advisory_size(size_bytes: u64) -> Result<(), Failure> {
+    if size_bytes > ADVISORY_LIMIT_BYTES {
+        let limit_mib = ADVISORY_LIMIT_BYTES >> 20;
+        return Err(Failure::invalid(format!(
+            "a record may have at most {limit_mib} MiB"
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if an import or a download of advisories is too large.
+pub fn check_advisory_import_size(size_bytes: u64) -> Result<(), Failure> {
+    if size_bytes > ADVISORY_IMPORT_LIMIT_BYTES {
+        let limit_gib = ADVISORY_IMPORT_LIMIT_BYTES >> 30;
+        return Err(Failure::invalid(format!("larger than {limit_gib} GiB")));
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use parking_lot::Mutex;
 use shoal_advisory::{Database, Ecosystem, Error, Freshness, Origin, Snapshot, Software};
-use shoal_api_types::{AdvisoryChange, ScanReport};
+use shoal_api_types::{AdvisoryChange, ScanReport, check_advisory_import_size};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::{blocking, folder_format};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -22,7 +22,6 @@ use super::recent::RecentReports;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "records.redb";
-const SPOOL_LIMIT_GIB: u64 = 8;
 /// Number of scans at the same time. Many workers may ask at once.
 const SCANS: usize = 4;
 /// Longest silence of the sender of a file.
@@ -158,11 +157,7 @@ impl AdvisoryStore {
             };
 
             length += chunk.len() as u64;
-            if length > SPOOL_LIMIT_GIB << 30 {
-                return Err(Failure::invalid(format!(
-                    "larger than {SPOOL_LIMIT_GIB} GiB"
-                )));
-            }
+            check_advisory_import_size(length)?;
             file.write_all(&chunk).await.map_err(failed)?;
         }
 
