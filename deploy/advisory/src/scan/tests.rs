@@ -284,6 +284,14 @@ fn an_invalid_record_is_a_gap_of_its_packages_until_it_is_mended_or_withdrawn() 
 }
 
 #[test]
+fn a_go_program_without_a_version_is_a_gap_if_advisories_name_it() {
+    let software = image("", Kind::Go, &["x.example/gate (devel)"]);
+    let with = |affected: &str| gaps(&[plain("A", affected)], &software, 10);
+    assert_eq!(with("Go x.example/gate"), [Unreadable]);
+    assert_eq!(with("Go x.example/other"), []);
+}
+
+#[test]
 fn headers_do_not_have_the_vulnerabilities_of_the_kernel() {
     let software = image(
         "debian 12",

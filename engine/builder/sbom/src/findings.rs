@@ -23,7 +23,7 @@ pub struct Findings {
 
 impl Findings {
     /// Raise this number whenever a reader finds something else, so that stored findings are made again.
-    pub const VERSION: u32 = 1;
+    pub const VERSION: u32 = 2;
 
     /// Adds the software that a file names, or the reason why the file is unreadable.
     ///

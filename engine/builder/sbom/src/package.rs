@@ -165,7 +165,8 @@ impl Package {
             }
             encode(part, &mut url);
         }
-        if !self.version.is_empty() {
+        // Go writes `(devel)` for a module whose version it does not know.
+        if !matches!(self.version.as_str(), "" | "(devel)") {
             url.push('@');
             encode(&self.version, &mut url);
         }

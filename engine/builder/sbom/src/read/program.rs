@@ -166,7 +166,6 @@ fn packages(release: &[u8], modules: &[u8]) -> Vec<Package> {
             _ => {}
         }
     }
-    packages.retain(|package| package.version != "(devel)");
 
     let release = String::from_utf8_lossy(release);
     packages.push(Package::new(Kind::Go, "stdlib", semantic(&release)));

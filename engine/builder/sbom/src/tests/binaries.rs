@@ -145,11 +145,18 @@ fn go_programs_list_their_modules_and_their_release() {
             [
                 &stdlib,
                 "x.example/a v1.0.0 app",
+                "x.example/app (devel) app",
                 "x.example/c v1.3.0 app",
                 "x.example/fork v1.2.0 app"
             ]
         );
     }
+
+    let packages = Inventory::from(layer(&[("app", go_program("go1.22"))])).packages();
+    assert_eq!(
+        packages[2].url(&Default::default()),
+        "pkg:golang/x.example/app"
+    );
 
     assert!(listed("app", b"#!/bin/sh\n").is_empty());
     assert!(listed("app", &program(".text", b"code")).is_empty());
