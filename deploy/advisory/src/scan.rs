@@ -22,6 +22,10 @@ pub use gaps::{Freshness, without_advisories};
 const REPORT_BYTES: usize = 32 << 20;
 const COMPARISONS: usize = 1_000_000;
 
+/// An image does not record the repository of a package. As a gap, this would fail every image of Alpine for good.
+const ALPINE_NOTE: &str =
+    "OSV lacks the advisories for the packages of Alpine's community repository";
+
 /// The work that a scan has done.
 #[derive(Default)]
 struct Effort {
@@ -75,6 +79,9 @@ pub fn scan(
         report
             .gaps
             .extend(gaps::of_scope(scope, data.modified(scope), freshness));
+        if scope.ecosystem == Ecosystem::Alpine {
+            report.notes.push(ALPINE_NOTE.to_owned());
+        }
     }
     report.gaps.extend(gaps::of_software(software));
 

@@ -44,7 +44,7 @@ pub(crate) struct ScanOptions {
     /// Let these gaps pass --fail-on: missing-advisories, old-advisories, unknown-system, unreadable,
     /// not-checked
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = gap_kind)]
-    ignore_gaps: Vec<GapKind>,
+    pub(crate) ignore_gaps: Vec<GapKind>,
 }
 
 impl ScanOptions {
@@ -54,6 +54,24 @@ impl ScanOptions {
         match &self.exceptions {
             Some(file) => Exceptions::read(file, now),
             None => Ok(Exceptions::default()),
+        }
+    }
+
+    /// Adds a note on the vulnerabilities that pass `--fail-on` only because nobody has rated them.
+    pub(crate) fn note_unrated(&self, report: &mut ScanReport) {
+        let Some(limit) = self.fail_on.filter(|limit| *limit > Severity::Unknown) else {
+            return;
+        };
+
+        let is_unrated = |one: &&Vulnerability| {
+            one.severity == Severity::Unknown && one.excepted_until.is_none()
+        };
+        let count = report.vulnerabilities.iter().filter(is_unrated).count();
+        if count > 0 {
+            report.notes.push(format!(
+                "--fail-on {limit} has passed {} without a rating; --fail-on unknown stops these",
+                counted(count)
+            ));
         }
     }
 
@@ -115,6 +133,7 @@ mod tests {
                 kind: GapKind::OldAdvisories,
                 message: "old".into(),
             }],
+            notes: Vec::new(),
         }
     }
 
@@ -126,6 +145,27 @@ mod tests {
         };
         let error = options.verdict(&[report]).err();
         error.map_or(0, |error| error.downcast::<Exit>().unwrap().code)
+    }
+
+    #[test]
+    fn a_note_counts_the_unrated_vulnerabilities_that_pass() {
+        let notes = |fail_on: &str| {
+            let mut report = report();
+            report
+                .vulnerabilities
+                .extend(vec![Vulnerability::default(); 3]);
+            report.vulnerabilities[1].excepted_until = Some("2031".into());
+            let options = ScanOptions {
+                fail_on: fail_on.parse().ok(),
+                ..ScanOptions::default()
+            };
+            options.note_unrated(&mut report);
+            report.notes.concat()
+        };
+
+        assert!(notes("low").starts_with("--fail-on low has passed 2 vulnerabilities without"));
+        assert_eq!(notes("unknown"), "");
+        assert_eq!(notes(""), "");
     }
 
     #[test]

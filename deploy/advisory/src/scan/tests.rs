@@ -292,6 +292,21 @@ fn a_go_program_without_a_version_is_a_gap_if_advisories_name_it() {
 }
 
 #[test]
+fn alpines_community_packages_are_a_note_and_no_gap() {
+    let records = [plain("A", "Alpine:v3.20 eel"), plain("B", "Debian:12 eel")];
+    let alpine = report(
+        &records,
+        &image("alpine 3.20.3", Kind::Alpine, &["kelp 1"]),
+        10,
+    );
+    assert_eq!(alpine.notes, [ALPINE_NOTE]);
+    assert_eq!(alpine.gaps, []);
+
+    let debian = report(&records, &image("debian 12", Kind::Debian, &["kelp 1"]), 10);
+    assert_eq!(debian, ScanReport::default());
+}
+
+#[test]
 fn headers_do_not_have_the_vulnerabilities_of_the_kernel() {
     let software = image(
         "debian 12",

@@ -57,6 +57,7 @@ pub struct ServiceExposure {
     /// A vulnerability counts once, however many packages and images have it.
     pub counts: BTreeMap<Severity, usize>,
     pub gaps: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

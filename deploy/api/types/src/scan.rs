@@ -13,6 +13,8 @@ pub struct ScanReport {
     pub vulnerabilities: Vec<Vulnerability>,
     /// Reasons why the image may have further vulnerabilities. Only a report without gaps can be clean.
     pub gaps: Vec<Gap>,
+    /// Limits of the result that fail no check.
+    pub notes: Vec<String>,
 }
 
 impl ScanReport {

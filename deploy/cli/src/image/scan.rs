@@ -29,12 +29,17 @@ impl ScanArgs {
         let exceptions = self.options.exceptions(context)?;
         let path = format!("/shoal/v1/images/{}/scan", super::path(&self.image));
         let answer = context.client.get(path).bytes().await?;
-        let mut report = serde_json::from_slice(&answer).context("cannot decode the report")?;
+        let mut report: ScanReport =
+            serde_json::from_slice(&answer).context("cannot decode the report")?;
         exceptions.apply(&mut report);
+        self.options.note_unrated(&mut report);
 
         let printed = output::line(self.render(&report)?);
         for gap in &report.gaps {
             output::note(format!("WARNING: {}", printable(&gap.message)));
+        }
+        for note in &report.notes {
+            output::note(format!("NOTE: {}", printable(note)));
         }
         self.options.verdict(&[&report]).and(printed)
     }
@@ -42,7 +47,10 @@ impl ScanArgs {
     fn render(&self, report: &ScanReport) -> anyhow::Result<String> {
         match self.options.format {
             Format::Json => output::indented(report),
-            Format::Sarif => output::indented(&sarif::document(&[(&self.image, report)])),
+            Format::Sarif => {
+                let accepted = &self.options.ignore_gaps;
+                output::indented(&sarif::document(&[(&self.image, report)], accepted))
+            }
             Format::Table if report.vulnerabilities.is_empty() => Ok(table::summary(&[report])),
             Format::Table => {
                 let rows = Vec::from_iter(report.vulnerabilities.iter().map(table::cells));

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use shoal_api_types::{ScanReport, Vulnerability};
+use shoal_api_types::{GapKind, ScanReport, Vulnerability};
 use shoal_proto::vulnerability::Severity;
 
 use crate::client::escape;
 
 /// Returns one run for all reports. Beside each report stands the name of its image or service.
-pub(crate) fn document(reports: &[(&str, &ScanReport)]) -> Value {
+///
+/// GitHub takes no results from a failed run, so `accepted` gaps are only warnings.
+pub(crate) fn document(reports: &[(&str, &ScanReport)], accepted: &[GapKind]) -> Value {
     let mut worst = BTreeMap::new();
     let mut results = Vec::new();
-    let mut gaps = Vec::new();
+    let mut notifications = Vec::new();
+    let mut is_successful = true;
     for (subject, report) in reports {
         for found in &report.vulnerabilities {
             let kept = worst.entry(&found.id).or_insert(found);
@@ -20,8 +23,13 @@ pub(crate) fn document(reports: &[(&str, &ScanReport)]) -> Value {
             results.push(result(subject, found));
         }
         for gap in &report.gaps {
-            let text = format!("{subject}: {}", gap.message);
-            gaps.push(json!({"level": "error", "message": message(&text)}));
+            let is_accepted = accepted.contains(&gap.kind);
+            let level = if is_accepted { "warning" } else { "error" };
+            notifications.push(notification(level, subject, &gap.message));
+            is_successful &= is_accepted;
+        }
+        for note in &report.notes {
+            notifications.push(notification("note", subject, note));
         }
     }
 
@@ -35,12 +43,17 @@ pub(crate) fn document(reports: &[(&str, &ScanReport)]) -> Value {
                 "rules": Vec::from_iter(worst.into_values().map(rule)),
             }},
             "invocations": [{
-                "executionSuccessful": gaps.is_empty(),
-                "toolExecutionNotifications": gaps,
+                "executionSuccessful": is_successful,
+                "toolExecutionNotifications": notifications,
             }],
             "results": results,
         }],
     })
+}
+
+fn notification(level: &str, subject: &str, text: &str) -> Value {
+    let text = format!("{subject}: {text}");
+    json!({"level": level, "message": message(&text)})
 }
 
 fn rule(found: &Vulnerability) -> Value {
@@ -105,10 +118,28 @@ mod tests {
     use crate::scan::tests::report;
 
     #[test]
+    fn accepted_gaps_and_notes_leave_the_run_successful() {
+        let mut report = report();
+        report.notes.push("a note".into());
+        for (accepted, is_successful, level) in [
+            (GapKind::OldAdvisories, true, "warning"),
+            (GapKind::Unreadable, false, "error"),
+        ] {
+            let document = document(&[("web", &report)], &[accepted]);
+            let invocation = &document["runs"][0]["invocations"][0];
+            assert_eq!(invocation["executionSuccessful"], is_successful);
+
+            let notifications = &invocation["toolExecutionNotifications"];
+            assert_eq!(notifications[0]["level"], level);
+            assert_eq!(notifications[1]["level"], "note");
+        }
+    }
+
+    #[test]
     fn results_share_rules_and_show_exceptions_and_gaps() {
         let mut excepted = report();
         excepted.vulnerabilities[0].excepted_until = Some("2031".into());
-        let document = document(&[("[web](x)", &report()), ("shop", &excepted)]);
+        let document = document(&[("[web](x)", &report()), ("shop", &excepted)], &[]);
 
         let run = &document["runs"][0];
         assert_eq!(run["tool"]["driver"]["rules"].as_array().unwrap().len(), 1);

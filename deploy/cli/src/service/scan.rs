@@ -50,15 +50,19 @@ impl ScanArgs {
         let mut scan: ClusterScan = request.decode().await?;
         for image in &mut scan.images {
             exceptions.apply(&mut image.report);
+            self.options.note_unrated(&mut image.report);
         }
 
         let reports = Vec::from_iter(scan.images.iter().map(|image| &image.report));
         let printed = output::line(match self.options.format {
             Format::Table => tables(&scan.images) + &self.conclusion(&scan, &reports),
             Format::Json => output::indented(&scan)?,
-            Format::Sarif => output::indented(&sarif::document(&by_service(&scan)))?,
+            Format::Sarif => {
+                let accepted = &self.options.ignore_gaps;
+                output::indented(&sarif::document(&by_service(&scan), accepted))?
+            }
         });
-        warn_of_gaps(&scan);
+        print_remarks(&scan);
         if self.service.is_empty() && !scan.idle_services.is_empty() {
             let names = abridged(scan.idle_services.iter().map(String::as_str));
             output::note(format!("Not scanned, because no task runs: {names}"));
@@ -99,17 +103,19 @@ fn by_service(scan: &ClusterScan) -> Vec<(&str, &ScanReport)> {
     reports
 }
 
-/// Prints each gap once, with its services.
-fn warn_of_gaps(scan: &ClusterScan) {
-    let mut gaps: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+/// Prints each gap and each note once, with its services.
+fn print_remarks(scan: &ClusterScan) {
+    let mut remarks: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for (service, report) in by_service(scan) {
-        for gap in &report.gaps {
-            gaps.entry(&gap.message).or_default().insert(service);
+        let gaps = report.gaps.iter().map(|gap| ("WARNING", &gap.message));
+        let notes = report.notes.iter().map(|note| ("NOTE", note));
+        for remark in gaps.chain(notes) {
+            remarks.entry(remark).or_default().insert(service);
         }
     }
-    for (message, services) in gaps {
+    for ((label, message), services) in remarks {
         output::note(format!(
-            "WARNING: {}: {}",
+            "{label}: {}: {}",
             abridged(services.into_iter()),
             printable(message)
         ));

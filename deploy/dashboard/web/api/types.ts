@@ -335,6 +335,8 @@ export interface ServiceExposure {
   Name: string;
   Counts: Record<string, number>;
   Gaps: string[];
+  /** Missing from managers of release 0.3. */
+  Notes?: string[];
 }
 
 interface Vulnerability {

@@ -54,6 +54,13 @@ function counts({ Counts, Gaps }) {
   return present.map((one) => [rated(one, `${count(Counts[one] ?? 0)} ${one}`), " "]);
 }
 
+/** @param {ServiceExposure} service */
+function completeness({ Gaps, Notes = [] }) {
+  const state = Gaps.length > 0 ? badge({ tone: "warn", label: "Incomplete" }) : muted("Complete");
+  const remarks = [...Gaps, ...Notes];
+  return remarks.length > 0 ? annotated(state, sentence(abridged(remarks))) : state;
+}
+
 /** @param {Exposure} exposure */
 function services({ Services }) {
   return table({
@@ -65,10 +72,7 @@ function services({ Services }) {
     columns: {
       Name: ({ Name }) => link(Name, "services", Name),
       Vulnerabilities: counts,
-      Scan: ({ Gaps }) =>
-        Gaps.length > 0
-          ? annotated(badge({ tone: "warn", label: "Incomplete" }), sentence(abridged(Gaps)))
-          : muted("Complete"),
+      Scan: completeness,
     },
   });
 }

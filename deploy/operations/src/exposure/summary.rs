@@ -20,6 +20,7 @@ type Attributes = BTreeMap<String, String>;
 struct Affected<'a> {
     severities: BTreeMap<&'a str, Severity>,
     gaps: BTreeSet<&'a String>,
+    notes: BTreeSet<&'a String>,
     lacks_image: bool,
 }
 
@@ -36,6 +37,7 @@ fn by_service(images: &[ScannedImage]) -> BTreeMap<&String, Affected<'_>> {
             service
                 .gaps
                 .extend(image.report.gaps.iter().map(|gap| &gap.message));
+            service.notes.extend(&image.report.notes);
             service.lacks_image |= is_unchecked(&image.report);
             for found in unexcepted(image) {
                 let highest = service
@@ -63,6 +65,7 @@ pub(super) fn summarize(images: &[ScannedImage]) -> Exposure {
             name: name.clone(),
             counts: Severity::ALL.map(count).into(),
             gaps: affected.gaps.into_iter().cloned().collect(),
+            notes: affected.notes.into_iter().cloned().collect(),
         });
     }
 

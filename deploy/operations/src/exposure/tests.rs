@@ -203,6 +203,14 @@ fn a_service_counts_each_vulnerability_without_an_exception_once() {
 }
 
 #[test]
+fn a_service_has_each_note_of_its_images_once() {
+    let mut noted = image(&[]);
+    noted.report.notes.push("a note".to_owned());
+    let exposure = summarize(&[noted.clone(), noted]);
+    assert_eq!(exposure.services[0].notes, ["a note"]);
+}
+
+#[test]
 fn events_name_only_new_and_raised_vulnerabilities() {
     let unchecked = ScannedImage {
         report: not_checked("down"),
