@@ -45,6 +45,10 @@ pub(crate) enum RegistryError {
         "{0} has not confirmed that it has stored the manifest: a proxy may answer in place of the registry"
     )]
     Unconfirmed(String),
+    #[error(
+        "{0} has sent a web page in place of a list: check the registry's address, and whether a proxy answers for it"
+    )]
+    WebPage(String),
     #[error("the registry's answer has more than {0} bytes")]
     TooLong(usize),
     #[error("the token service has sent an invalid answer")]

@@ -66,6 +66,9 @@ impl Repository {
                 .filter(|next| self.is_own(next) || next.origin() == self.endpoint.base.origin());
 
             let page = read_whole(response, LONGEST_MANIFEST).await?;
+            if seen.len() == 1 && !page.trim_ascii_start().starts_with(b"{") {
+                return Err(RegistryError::WebPage(self.endpoint.host()));
+            }
             let invalid = |error| Failure::invalid(format!("invalid list of {field}: {error}"));
             items.extend(items_in(&page, field).map_err(invalid)?);
             bytes += page.len();

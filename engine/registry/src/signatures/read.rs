@@ -1,6 +1,7 @@
 //! Reads the signatures of an image from a repository.
 
 use futures::{StreamExt, stream};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 use shoal_image::Digest;
@@ -25,12 +26,30 @@ pub(super) struct Entries {
 }
 
 /// Returns the entries under a tag or digest; none if the repository lacks it.
-pub(super) async fn entries(repository: &Repository, name: &str) -> Result<Entries, RegistryError> {
+async fn entries(repository: &Repository, name: &str) -> Result<Entries, RegistryError> {
     let Some(manifest) = unless_missing(repository.manifest(name, None).await)? else {
         return Ok(Entries::default());
     };
     shoal_model::go_json::from_slice(&manifest.bytes)
         .map_err(|error| Failure::invalid(format!("invalid manifest {name}: {error}")).into())
+}
+
+/// Returns the entries under a tag; none if the repository lacks it.
+///
+/// Artifactory answers 403 for a missing tag. A tag that exists must not pass for missing, because a signer would
+/// replace its entries, so the list of tags decides.
+pub(super) async fn entries_of_tag(
+    repository: &Repository,
+    tag: &str,
+) -> Result<Entries, RegistryError> {
+    let refusal = match entries(repository, tag).await {
+        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => error,
+        answer => return answer,
+    };
+    match repository.tags().await {
+        Ok(tags) if !tags.iter().any(|listed| listed == tag) => Ok(Entries::default()),
+        _ => Err(refusal),
+    }
 }
 
 /// Adds the signatures of both forms to `found`. A failed request does not hide the results of the others: a cache
@@ -64,15 +83,32 @@ pub(super) async fn collect(
     outcome
 }
 
+/// Returns the referrers; `None` if the tag replaces that API. Some registries and proxies answer each unknown path
+/// with a web page, or with 403.
+pub(super) async fn listed_by_api(
+    repository: &Repository,
+    image: &Digest,
+) -> Result<Option<Vec<Value>>, RegistryError> {
+    match repository.referrers(image).await {
+        Err(RegistryError::WebPage(_)) => Ok(None),
+        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Ok(None),
+        answer => answer,
+    }
+}
+
 async fn referrers(repository: &Repository, image: &Digest) -> Result<Vec<Value>, RegistryError> {
-    match repository.referrers(image).await? {
+    match listed_by_api(repository, image).await? {
         Some(listed) => Ok(listed),
-        None => Ok(entries(repository, &referrers_tag(image)).await?.manifests),
+        None => Ok(entries_of_tag(repository, &referrers_tag(image))
+            .await?
+            .manifests),
     }
 }
 
 async fn tagged(repository: &Repository, image: &Digest) -> Result<Vec<Value>, RegistryError> {
-    Ok(entries(repository, &signature_tag(image)).await?.layers)
+    Ok(entries_of_tag(repository, &signature_tag(image))
+        .await?
+        .layers)
 }
 
 fn descriptors(list: &[Value]) -> Vec<Descriptor> {

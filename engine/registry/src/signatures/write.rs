@@ -2,13 +2,14 @@
 
 use std::sync::atomic::AtomicU64;
 
+use http::StatusCode;
 use reqwest::Body;
 use serde_json::{Value, json};
 use shoal_image::Digest;
 use shoal_image::oci::{CONFIG, Descriptor, INDEX, MANIFEST};
 use shoal_signature::{BUNDLE_TYPE, PREDICATE_TYPE, Signature};
 
-use super::read::{collect, entries};
+use super::read::{collect, entries_of_tag, listed_by_api};
 use super::{CLAIM_TYPE, SIGNATURE, referrers_tag, signature_tag};
 use crate::client::{Repository, Upload};
 use crate::error::RegistryError;
@@ -25,7 +26,11 @@ pub(crate) async fn publish(
 ) -> Result<(), RegistryError> {
     let repository = operation.repository()?;
     let mut present = Vec::new();
-    collect(repository, &subject.digest, &mut present).await?;
+    match collect(repository, &subject.digest, &mut present).await {
+        // A forbidden list stops only the signatures of its form, which read it again.
+        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {}
+        collected => collected?,
+    }
 
     for new in signatures {
         if present.contains(new) {
@@ -62,14 +67,15 @@ async fn add_bundle(
         "annotations": annotations,
     });
     let mut entry = put_document(repository, None, MANIFEST, manifest).await?;
-    if repository.referrers(&subject.digest).await?.is_some() {
+    if listed_by_api(repository, &subject.digest).await?.is_some() {
         return Ok(());
     }
 
     entry["artifactType"] = BUNDLE_TYPE.into();
     entry["annotations"] = annotations;
     let tag = referrers_tag(&subject.digest);
-    let mut manifests = entries(repository, &tag).await?.manifests;
+    let mut manifests = entries_of_tag(repository, &tag).await?.manifests;
+    manifests.retain(|listed| *listed != entry);
     manifests.push(entry);
     put_document(
         repository,
@@ -90,7 +96,8 @@ async fn add_layer(
     let mut layer = put_blob(repository, CLAIM_TYPE, blob).await?;
     layer["annotations"] = json!({ SIGNATURE: signature });
     let tag = signature_tag(image);
-    let mut layers = entries(repository, &tag).await?.layers;
+    let mut layers = entries_of_tag(repository, &tag).await?.layers;
+    layers.retain(|listed| *listed != layer);
     layers.push(layer);
 
     let digests = Vec::from_iter(layers.iter().map(|layer| &layer["digest"]));

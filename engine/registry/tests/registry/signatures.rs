@@ -123,3 +123,62 @@ async fn an_unreadable_list_is_not_replaced_and_hides_no_other() {
         (signatures[..1].to_vec(), false)
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_web_page_in_place_of_the_referrers_leads_to_the_fallback_tag() {
+    for status in [200, 403] {
+        let server = Server::start().await;
+        server.on_request(move |seen| {
+            let page = Reply::new(status, "<!doctype html>").header("content-type", "text/html");
+            seen.path.contains("/referrers/").then_some(page)
+        });
+
+        let name = server.name("app:1");
+        let (node, digest, signatures) = signed(&name).await;
+        node.push(&name).await.unwrap();
+        assert_eq!(published(&name, digest).await, (signatures, true));
+    }
+}
+
+/// Answers 403 for the tags of signatures until they are stored.
+fn forbid_missing_tags(server: &Server) {
+    let mut stored = Vec::new();
+    server.on_request(move |seen| {
+        if seen.method == Method::PUT {
+            stored.push(seen.path.clone());
+        }
+        let is_missing = seen.path.contains("/sha256-") && !stored.contains(&seen.path);
+        is_missing.then(|| Reply::error(403, "UNAUTHORIZED"))
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_403_for_a_missing_tag_does_not_stop_signing() {
+    let server = Server::start().await;
+    forbid_missing_tags(&server);
+
+    let name = server.name("app:1");
+    let (node, digest, signatures) = signed(&name).await;
+    node.push(&name).await.unwrap();
+    assert_eq!(published(&name, digest).await, (signatures, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forbidden_tag_that_may_exist_stops_only_its_form() {
+    let server = Server::start().await;
+    server.on_request(|seen| {
+        let is_hidden = seen.path.ends_with(".sig") || seen.path.ends_with("/tags/list");
+        (is_hidden && seen.method == Method::GET).then(|| Reply::error(403, "DENIED"))
+    });
+
+    let name = server.name("app:1");
+    let (node, digest, signatures) = signed(&name).await;
+    let error = node.push(&name).await.unwrap_err();
+    assert!(error.contains("not its signatures: denied"), "{error}");
+
+    server.on_request(|_| None);
+    assert_eq!(
+        published(&name, digest).await,
+        (signatures[..1].to_vec(), true)
+    );
+}
