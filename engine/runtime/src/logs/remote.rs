@@ -1,41 +1,55 @@
 //! Sends log messages to a log service, through a bounded queue and a non-blocking socket.
 //!
 //! ## Design notes
-//! The shim has only one thread, so nothing in this module blocks after the first connection. If a
-//! connected service does not accept messages, the container waits, as in dockerd's `blocking`
-//! mode. In `non-blocking` mode, or while the service is disconnected, messages that do not fit the
+//! The shim has only one thread, so nothing in this module blocks between the first connection and the
+//! container's exit. If a connected service does not accept messages, the container waits, as in dockerd's
+//! `blocking` mode. In `non-blocking` mode, or while the service is disconnected, messages that do not fit the
 //! queue are dropped. The shim reconnects at once, and then tries again after each pause. The daemon's log gets
 //! one warning for an outage, and the number of dropped lines.
+//!
+//! The kernel accepts bytes for a TCP connection that the peer has closed, and no service acknowledges
+//! messages. So the shim looks for the end of the connection before it writes, and watches a new connection for
+//! a moment before it entrusts the queue to it.
 
-use std::collections::VecDeque;
+mod queue;
+mod socket;
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::net::{AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+use shoal_kit::clock::{Clock, SystemClock};
 use shoal_proto::time::Timestamp;
 
+use self::queue::Queue;
+use self::socket::{Socket, wait_writable};
 use super::log::Entry;
 use super::losses::Losses;
 use crate::shim::warn;
 
-/// Size of the queue in blocking mode. A full queue makes the container wait.
-const QUEUE_BYTES: usize = 64 * 1024;
+/// Memory for the messages of a container in blocking mode while their service is away.
+pub const OUTAGE_BYTES: usize = 16 << 20;
+/// Size of the queue from which a container in blocking mode waits for a connected service.
+const WAIT_BYTES: usize = 64 * 1024;
 /// Time limit for the first connection to a log service.
-const CONNECT_TIMEOUT_SECONDS: i64 = 10;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a service may take none of the remaining messages after the container has exited. The daemon
-/// waits ten seconds for the end of a container that it has killed.
-const FINISH_TIMEOUT_SECONDS: i64 = 8;
+/// waits ten seconds for the end of a container that it has killed, and the shim may have used two of them.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(7);
 /// The same time for a service that has taken nothing since its connection broke.
-const AWAY_TIMEOUT_SECONDS: i64 = 2;
+const AWAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A message takes at most so many times the memory that it counts for in non-blocking mode.
 const MAX_OVERHEAD: usize = 16;
 /// Time limit for a later TCP connection. The kernel's own attempts would soon be a minute apart.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time in which a proxy closes a new connection if the service behind it is away.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 /// Address of a log service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +65,7 @@ pub enum Target {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Buffer {
-    /// The container waits until the queue has space.
+    /// The container waits for a slow service. For a service that is away, the queue keeps [`OUTAGE_BYTES`].
     #[default]
     Blocking,
     /// New messages are dropped while the queue is full.
@@ -77,6 +91,10 @@ pub struct OutagePolicy {
     pub retry_pause: Duration,
     /// Number of queued messages from which new ones are dropped. With `None`, only their size counts.
     pub max_messages: Option<usize>,
+    /// Memory from which new messages are dropped. With `None`, the [`Buffer`] decides.
+    pub max_memory_bytes: Option<usize>,
+    /// Time after which a connection that takes nothing counts as broken. With `None`, it never does.
+    pub write_timeout: Option<Duration>,
 }
 
 impl Default for OutagePolicy {
@@ -85,6 +103,8 @@ impl Default for OutagePolicy {
             connects_later: false,
             retry_pause: Duration::from_secs(1),
             max_messages: None,
+            max_memory_bytes: None,
+            write_timeout: None,
         }
     }
 }
@@ -105,6 +125,23 @@ pub(super) trait Encoder: std::fmt::Debug {
     fn encode(&self, entry: &Entry<'_>, now: Timestamp) -> Vec<u8>;
 }
 
+/// State of the connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// There is no socket until the next attempt.
+    Closed,
+    /// The peer has not accepted the TCP connection yet.
+    Connecting,
+    /// The new TCP connection gets no message for [`SETTLE_TIME`].
+    Settling,
+    /// The peer has ended the new connection, and was sent one byte. A peer that reads no more answers with a
+    /// reset.
+    Probing,
+    Open,
+    /// The peer reads, but has closed its own direction, as `nc` does without an input.
+    HalfOpen,
+}
+
 /// Connection to a log service, with a queue of messages.
 #[derive(Debug)]
 pub(crate) struct Remote {
@@ -115,24 +152,19 @@ pub(crate) struct Remote {
     outage: OutagePolicy,
     encoder: Box<dyn Encoder>,
     socket: Option<Socket>,
-    /// Encoded messages, each with the bytes that it counts for.
-    queue: VecDeque<(Vec<u8>, usize)>,
-    queued_bytes: usize,
+    phase: Phase,
+    /// Time at which the phase ends. An open connection has one only while its write timeout runs.
+    due_at: Option<Timestamp>,
+    queue: Queue,
     /// Number of bytes of the queue's first message that were sent.
     sent: usize,
-    /// Time of the next attempt to connect, unless there is a connection by then.
-    retry_at: Option<Timestamp>,
     /// Whether an attempt has failed since the service last took a message.
     is_away: bool,
+    /// Whether a connection has broken since the queue was last emptied.
+    has_backlog: bool,
     losses: Losses,
     /// False while a new connection has not taken a message.
     has_worked: bool,
-}
-
-#[derive(Debug)]
-struct Socket {
-    fd: OwnedFd,
-    is_stream: bool,
 }
 
 impl Remote {
@@ -142,12 +174,12 @@ impl Remote {
         buffer: Buffer,
         encoder: Box<dyn Encoder>,
     ) -> io::Result<Self> {
-        let socket = open(&target)?;
+        let socket = socket::open(&target)?;
         if socket.is_stream {
-            wait_writable(socket.fd.as_fd(), CONNECT_TIMEOUT_SECONDS)?;
-            if let Err(error) = rustix::net::sockopt::socket_error(&socket.fd)? {
-                return Err(io::Error::from(error));
+            if !wait_writable(Some(socket.fd.as_fd()), CONNECT_TIMEOUT)? {
+                return Err(io::ErrorKind::TimedOut.into());
             }
+            socket.check()?;
         }
         Ok(Self::with(Some(target), Some(socket), buffer, encoder))
     }
@@ -186,21 +218,15 @@ impl Remote {
             buffer,
             encoder,
             outage: OutagePolicy::default(),
-            queue: VecDeque::new(),
-            queued_bytes: 0,
+            phase: socket.as_ref().map_or(Phase::Closed, |_| Phase::Open),
+            due_at: socket.is_none().then_some(Timestamp::ZERO),
+            queue: Queue::default(),
             sent: 0,
-            retry_at: socket.is_none().then_some(Timestamp::ZERO),
             is_away: false,
+            has_backlog: false,
             losses: Losses::default(),
             has_worked: socket.is_some(),
             socket,
-        }
-    }
-
-    fn limit(&self) -> usize {
-        match self.buffer {
-            Buffer::Blocking => QUEUE_BYTES,
-            Buffer::Dropping { max_bytes } => usize::try_from(max_bytes).unwrap_or(usize::MAX),
         }
     }
 
@@ -210,30 +236,36 @@ impl Remote {
             return Ok(());
         }
         let message = self.encoder.encode(entry, now);
-        let size = match self.buffer {
-            Buffer::Blocking => message.len(),
-            // As in dockerd, `max-buffer-size` is about the text of the lines.
-            Buffer::Dropping { .. } => entry
-                .message
-                .bytes
-                .len()
-                .max(message.len().div_ceil(MAX_OVERHEAD)),
-        };
-        let has_room = self.queued_bytes + size <= self.limit()
-            && self
-                .outage
-                .max_messages
-                .is_none_or(|max| self.queue.len() < max);
-        let fits = self.queue.is_empty() || has_room;
+        let (size, limit) = self.size_and_limit(entry, &message);
+        let max_messages = self.outage.max_messages.unwrap_or(usize::MAX);
+        let has_room =
+            self.queue.counted_bytes() + size <= limit && self.queue.len() < max_messages;
+
         // In blocking mode, the message is queued even if the queue is full. The caller checks
         // `is_full` between pieces of output, and one piece can contain many messages.
-        if fits || self.may_block() {
-            self.queued_bytes += size;
-            self.queue.push_back((message, size));
+        if has_room || self.queue.is_empty() || self.may_block() {
+            self.queue.push(&message, size);
+        } else if self.phase == Phase::Settling && !self.is_away {
+            // Nothing speaks against this service, so a burst ends the wait instead of losing lines.
+            self.due_at = Some(now);
+            self.queue.push(&message, size);
         } else {
             self.losses.add(now);
         }
         self.send(now)
+    }
+
+    /// Returns the bytes for which a message counts, and the limit of their sum.
+    fn size_and_limit(&self, entry: &Entry<'_>, message: &[u8]) -> (usize, usize) {
+        match (self.buffer, self.outage.max_memory_bytes) {
+            // As in dockerd, `max-buffer-size` is about the text of the lines.
+            (Buffer::Dropping { max_bytes }, None) => {
+                let least = message.len().div_ceil(MAX_OVERHEAD);
+                let limit = usize::try_from(max_bytes).unwrap_or(usize::MAX);
+                (entry.message.bytes.len().max(least), limit)
+            }
+            (_, limit) => (queue::memory_of(message), limit.unwrap_or(OUTAGE_BYTES)),
+        }
     }
 
     fn may_block(&self) -> bool {
@@ -241,101 +273,157 @@ impl Remote {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.may_block() && self.queued_bytes >= self.limit()
+        self.may_block() && self.queue.counted_bytes() >= WAIT_BYTES
     }
 
+    /// Returns the socket if [`Self::send`] must be called when it takes data.
     pub(super) fn wanting_write(&self) -> Option<BorrowedFd<'_>> {
-        self.socket
-            .as_ref()
-            .filter(|_| !self.queue.is_empty())
-            .map(|socket| socket.fd.as_fd())
+        let waits = self.phase == Phase::Connecting || (self.is_open() && !self.queue.is_empty());
+        let socket = self.socket.as_ref().filter(|_| waits);
+        socket.map(|socket| socket.fd.as_fd())
     }
 
     /// Returns the time at which [`Self::send`] must be called.
     pub(super) fn send_at(&self) -> Option<Timestamp> {
-        self.retry_at
-            .into_iter()
-            .chain(self.losses.report_at())
-            .min()
+        self.due_at.into_iter().chain(self.losses.report_at()).min()
     }
 
-    /// Opens a new socket if an attempt is due and there is no connection.
-    fn reconnect(&mut self, now: Timestamp) -> io::Result<()> {
-        let is_connected = |socket: &Socket| rustix::net::getpeername(&socket.fd).is_ok();
-        if self.retry_at.take_if(|at| *at <= now).is_none()
-            || self.socket.as_ref().is_some_and(is_connected)
-        {
+    fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open | Phase::HalfOpen)
+    }
+
+    fn is_tcp(&self) -> bool {
+        matches!(self.target, Some(Target::Tcp(_)))
+    }
+
+    /// Sends as many queued messages as the service accepts. Only the first failure of an outage is an error.
+    pub(super) fn send(&mut self, now: Timestamp) -> io::Result<()> {
+        report(self.losses.take_due(now));
+        loop {
+            let Err(error) = self.advance(now).and_then(|()| self.write(now)) else {
+                return Ok(());
+            };
+            let is_stalled = error.kind() == io::ErrorKind::TimedOut;
+            if !self.has_worked || self.target.is_none() || is_stalled {
+                return self.lost(error, now);
+            }
+            // The service was restarted, or something on the way has closed an idle connection.
+            self.close(now);
+        }
+    }
+
+    /// Takes the next step towards an open connection, if one is due.
+    fn advance(&mut self, now: Timestamp) -> io::Result<()> {
+        if self.is_open() {
             return Ok(());
         }
+        let is_due = self.due_at.is_some_and(|at| at <= now);
+        let Some(socket) = &self.socket else {
+            return if is_due { self.reopen(now) } else { Ok(()) };
+        };
+        socket.check()?;
 
-        if self.socket.is_some() && !self.is_away {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
+        let settled_at = Some(now.after(SETTLE_TIME));
+        (self.phase, self.due_at) = match (self.phase, self.queue.first()) {
+            (Phase::Connecting, _) if socket.is_connected() => (Phase::Settling, settled_at),
+            _ if !is_due => return Ok(()),
+            (Phase::Connecting, _) => return Err(io::ErrorKind::TimedOut.into()),
+            (Phase::Settling, Some([byte, ..])) if socket.has_ended() => {
+                self.sent = socket.send(&[*byte])?;
+                (Phase::Probing, settled_at)
+            }
+            (Phase::Probing, _) => (Phase::HalfOpen, None),
+            _ => (Phase::Open, None),
+        };
+        Ok(())
+    }
 
+    fn reopen(&mut self, now: Timestamp) -> io::Result<()> {
         let exited = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
                 "the log writer process has exited",
             )
         };
-        self.socket = Some(self.target.as_ref().ok_or_else(exited).and_then(open)?);
-        self.sent = 0;
-        if matches!(self.target, Some(Target::Tcp(_))) {
-            self.retry_at = Some(now.after(RECONNECT_TIMEOUT));
-        }
+        let target = self.target.as_ref().ok_or_else(exited)?;
+        self.socket = Some(socket::open(target)?);
+        (self.phase, self.due_at) = match self.is_tcp() {
+            true => (Phase::Connecting, Some(now.after(RECONNECT_TIMEOUT))),
+            false => (Phase::Open, None),
+        };
         Ok(())
     }
 
-    /// Sends as many queued messages as the service accepts. Only the first failure of an outage is an error.
-    pub(super) fn send(&mut self, now: Timestamp) -> io::Result<()> {
-        report(self.losses.take_due(now));
-        if let Err(error) = self.reconnect(now) {
-            return self.lost(error, now);
+    /// Writes messages to an open connection until it takes no more.
+    fn write(&mut self, now: Timestamp) -> io::Result<()> {
+        if !self.is_open() || self.queue.is_empty() {
+            return Ok(());
         }
-        while let (Some(socket), Some((message, _))) = (&self.socket, self.queue.front()) {
-            let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        let may_end = self.phase == Phase::Open && self.is_tcp();
+        if may_end && self.socket.as_ref().is_some_and(Socket::has_ended) {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+
+        while let (Some(socket), Some(message)) = (&self.socket, self.queue.first()) {
             let rest = &message[self.sent..];
             let piece = &rest[..rest.len().min(self.encoder.datagram_bytes())];
-            match rustix::net::send(&socket.fd, piece, flags) {
-                Ok(count) if count < rest.len() => self.sent += count,
-                Ok(_) | Err(rustix::io::Errno::MSGSIZE) => self.sent_first(),
-                Err(rustix::io::Errno::INTR) => {}
-                Err(rustix::io::Errno::AGAIN | rustix::io::Errno::NOBUFS) => break,
-                // This error means that an earlier datagram found no receiver. As with dockerd, the
-                // current message is dropped, too.
-                Err(rustix::io::Errno::CONNREFUSED)
-                    if matches!(self.target, Some(Target::Udp(_))) =>
-                {
-                    self.sent_first()
+            match socket.send(piece) {
+                Ok(count) if count < rest.len() => {
+                    self.sent += count;
+                    self.due_at = None;
                 }
-                // The service was restarted, or something on the way has closed an idle connection.
-                Err(_) if self.has_worked && self.target.is_some() => {
-                    (self.socket, self.sent, self.has_worked) = (None, 0, false);
-                    self.retry_at = Some(now);
-                    return self.send(now);
+                Ok(_) => self.sent_first(),
+                Err(Errno::MSGSIZE) => {
+                    self.losses.add(now);
+                    self.sent_first();
                 }
-                Err(error) => return self.lost(error.into(), now),
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN | Errno::NOBUFS) => return self.stall(now),
+                // An earlier datagram found no receiver. The current one was not sent, and is tried
+                // again. Within a message, the error is about a part of that message.
+                Err(Errno::CONNREFUSED) if matches!(self.target, Some(Target::Udp(_))) => {
+                    if self.sent == 0 {
+                        self.losses.add(now);
+                    }
+                }
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    fn sent_first(&mut self) {
-        (self.has_worked, self.is_away, self.retry_at) = (true, false, None);
-        self.sent = 0;
-        self.queued_bytes -= self.queue.pop_front().map_or(0, |(_, size)| size);
-        if self.queue.is_empty() {
-            // Free the queue's memory while there is nothing to send.
-            self.queue = VecDeque::new();
+    /// Starts the write timeout, and fails when it has passed.
+    fn stall(&mut self, now: Timestamp) -> io::Result<()> {
+        let timeout = self.outage.write_timeout;
+        self.due_at = self.due_at.or(timeout.map(|timeout| now.after(timeout)));
+        match self.due_at {
+            Some(at) if at <= now => Err(io::ErrorKind::TimedOut.into()),
+            _ => Ok(()),
         }
     }
 
-    fn lost(&mut self, error: io::Error, now: Timestamp) -> io::Result<()> {
+    fn sent_first(&mut self) {
+        self.has_worked = true;
+        self.is_away = false;
+        self.due_at = None;
+        self.sent = 0;
+        self.queue.remove_first();
+        self.has_backlog &= !self.queue.is_empty();
+    }
+
+    fn close(&mut self, retry_at: Timestamp) {
         // A new connection must begin with a complete message, so a partly sent message is sent
         // again from its beginning.
         self.sent = 0;
         self.socket = None;
-        self.retry_at = Some(now.after(self.outage.retry_pause));
+        self.phase = Phase::Closed;
+        self.due_at = Some(retry_at);
+        self.has_worked = false;
+        self.has_backlog = true;
+    }
+
+    fn lost(&mut self, error: io::Error, now: Timestamp) -> io::Result<()> {
+        self.close(now.after(self.outage.retry_pause));
         match std::mem::replace(&mut self.is_away, true) {
             true => Ok(()),
             false => Err(error),
@@ -350,29 +438,39 @@ impl Remote {
         sent
     }
 
+    /// Sends until the queue is empty, an attempt to connect fails, or the service takes too long.
     fn send_the_rest(&mut self) -> io::Result<()> {
-        if let Some(at) = self
-            .retry_at
-            .filter(|_| self.socket.is_none() && !self.queue.is_empty())
-        {
-            self.send(at)?;
+        if self.queue.is_empty() {
+            return Ok(());
         }
-        while let Some(fd) = self.wanting_write() {
-            let is_there = self.has_worked && !self.is_away;
-            wait_writable(
-                fd,
-                if is_there {
-                    FINISH_TIMEOUT_SECONDS
-                } else {
-                    AWAY_TIMEOUT_SECONDS
-                },
-            )?;
-            // `send` uses the time only to plan a reconnection after an error. The container has
-            // already exited and an error ends this function, so nothing reconnects and zero is
-            // sufficient.
-            self.send(Timestamp(0))?;
+        let mut now = SystemClock.now();
+        let mut waiting_since = now;
+        if self.phase == Phase::Closed {
+            self.due_at = Some(now);
         }
-        Ok(())
+
+        loop {
+            let waiting = self.queue.len();
+            self.send(now)?;
+            if self.queue.is_empty() || self.phase == Phase::Closed {
+                return Ok(());
+            }
+            // A slow service could need minutes for the lines of an outage, so they get no further time.
+            if self.queue.len() < waiting && !self.has_backlog {
+                waiting_since = now;
+            }
+
+            let deadline = waiting_since.after(match self.has_worked {
+                true => FINISH_TIMEOUT,
+                false => AWAY_TIMEOUT,
+            });
+            let until = self.due_at.map_or(deadline, |at| at.min(deadline));
+            wait_writable(self.wanting_write(), until.since(now))?;
+            now = SystemClock.now();
+            if now >= deadline {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
     }
 }
 
@@ -381,282 +479,5 @@ fn report(dropped: u64) {
         warn(&format!(
             "log lines were dropped because their destination did not take them: {dropped}"
         ));
-    }
-}
-
-fn wait_writable(fd: BorrowedFd<'_>, seconds: i64) -> io::Result<()> {
-    let timeout = Timespec {
-        tv_sec: seconds,
-        tv_nsec: 0,
-    };
-    match rustix::event::poll(
-        &mut [PollFd::from_borrowed_fd(fd, PollFlags::OUT)],
-        Some(&timeout),
-    ) {
-        Ok(0) => Err(io::ErrorKind::TimedOut.into()),
-        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Opens a socket without blocking. A TCP connection may still be in progress when this returns.
-fn open(target: &Target) -> io::Result<Socket> {
-    match target {
-        Target::Unix(paths) => {
-            let mut failure = io::Error::from(io::ErrorKind::NotFound);
-            for path in paths {
-                match open_unix(path) {
-                    Ok(socket) => return Ok(socket),
-                    Err(error) => failure = error,
-                }
-            }
-            Err(failure)
-        }
-        Target::Udp(address) => open_ip(*address, SocketType::DGRAM),
-        Target::Tcp(address) => open_ip(*address, SocketType::STREAM),
-    }
-}
-
-fn open_unix(path: &Path) -> io::Result<Socket> {
-    let address = SocketAddrUnix::new(path)?;
-    let connect = |kind: SocketType| -> rustix::io::Result<OwnedFd> {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let fd = rustix::net::socket_with(AddressFamily::UNIX, kind, flags, None)?;
-        rustix::net::connect(&fd, &address)?;
-        Ok(fd)
-    };
-    match connect(SocketType::DGRAM) {
-        Ok(fd) => Ok(Socket {
-            fd,
-            is_stream: false,
-        }),
-        Err(rustix::io::Errno::PROTOTYPE) => Ok(Socket {
-            fd: connect(SocketType::STREAM)?,
-            is_stream: true,
-        }),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn open_ip(address: SocketAddr, kind: SocketType) -> io::Result<Socket> {
-    let family = if address.is_ipv4() {
-        AddressFamily::INET
-    } else {
-        AddressFamily::INET6
-    };
-    let fd = rustix::net::socket_with(
-        family,
-        kind,
-        SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-        None,
-    )?;
-    match rustix::net::connect(&fd, &address) {
-        Ok(()) | Err(rustix::io::Errno::INPROGRESS) => Ok(Socket {
-            fd,
-            is_stream: kind == SocketType::STREAM,
-        }),
-        Err(error) => Err(error.into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-    use std::net::TcpListener;
-    use std::os::unix::net::UnixDatagram;
-
-    use super::super::json_file::Stream;
-    use super::super::lines::Message;
-    use super::*;
-
-    #[derive(Debug)]
-    struct Plain;
-
-    impl Encoder for Plain {
-        fn encode(&self, entry: &Entry<'_>, _now: Timestamp) -> Vec<u8> {
-            [entry.message.bytes, b"\n"].concat()
-        }
-    }
-
-    fn entry(bytes: &[u8]) -> Entry<'_> {
-        let message = Message {
-            bytes,
-            ends_line: true,
-            continues: false,
-        };
-        Entry {
-            stream: Stream::Stdout,
-            time: Timestamp(0),
-            message,
-            ordinal: 1,
-        }
-    }
-
-    #[test]
-    fn a_service_that_takes_nothing_makes_the_container_wait_or_lose() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let target = Target::Tcp(listener.local_addr().unwrap());
-        let mut blocking =
-            Remote::connect(target.clone(), Buffer::Blocking, Box::new(Plain)).unwrap();
-        let (mut service, _) = listener.accept().unwrap();
-        let mut dropping = Remote::connect(
-            target,
-            Buffer::Dropping { max_bytes: 4096 },
-            Box::new(Plain),
-        )
-        .unwrap();
-        let line = [b'x'; 1000];
-        let mut pushed = 0;
-        while !blocking.is_full() {
-            blocking.push(&entry(&line), Timestamp(1)).unwrap();
-            pushed += 1;
-        }
-        for _ in 0..pushed + 100 {
-            dropping.push(&entry(&line), Timestamp(1)).unwrap();
-        }
-        assert!(!dropping.is_full() && dropping.queued_bytes <= 4096);
-        assert!(dropping.queue.iter().all(|(_, size)| *size == line.len()));
-        let reader = std::thread::spawn(move || {
-            let mut all = Vec::new();
-            service.read_to_end(&mut all).unwrap();
-            all.len()
-        });
-        blocking.finish().unwrap();
-        drop(blocking);
-        assert_eq!(reader.join().unwrap(), pushed * 1001);
-    }
-
-    #[test]
-    fn a_service_that_comes_again_is_found() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let target = Target::Unix(vec![path.clone()]);
-        assert!(Remote::connect(target.clone(), Buffer::Blocking, Box::new(Plain)).is_err());
-        let service = UnixDatagram::bind(&path).unwrap();
-        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
-        remote.push(&entry(b"one"), Timestamp(1)).unwrap();
-        let mut buffer = [0; 16];
-        assert_eq!(service.recv(&mut buffer).unwrap(), 4);
-        drop(service);
-        std::fs::remove_file(&path).unwrap();
-        assert!(remote.push(&entry(b"two"), Timestamp(1)).is_err());
-        assert!(remote.send_at().is_some() && !remote.is_full());
-        assert!(
-            remote.send(remote.send_at().unwrap()).is_ok(),
-            "an outage is one error"
-        );
-        let service = UnixDatagram::bind(&path).unwrap();
-        remote
-            .send(Timestamp(0).after(Duration::from_secs(5)))
-            .unwrap();
-        let length = service.recv(&mut buffer).unwrap();
-        assert_eq!(&buffer[..length], b"two\n");
-    }
-
-    #[test]
-    fn a_service_that_starts_after_the_container_gets_the_queued_messages() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let outage = OutagePolicy {
-            connects_later: true,
-            retry_pause: Duration::from_secs(7),
-            max_messages: Some(2),
-        };
-        let target = Target::Unix(vec![path.clone()]);
-        let mut remote =
-            Remote::connect_with(target, Buffer::Blocking, outage, Box::new(Plain)).unwrap();
-        remote.push(&entry(b"one"), Timestamp(0)).unwrap_err();
-        remote.push(&entry(b"two"), Timestamp(0)).unwrap();
-        assert_eq!(remote.send_at(), Some(Timestamp::from_seconds(7)));
-        remote.push(&entry(b"three"), Timestamp(0)).unwrap();
-        assert_eq!(remote.losses.take_all(), 1);
-
-        let service = std::os::unix::net::UnixListener::bind(&path).unwrap();
-        remote.send(Timestamp::from_seconds(7)).unwrap();
-        drop(remote);
-        assert_eq!(
-            io::read_to_string(service.accept().unwrap().0).unwrap(),
-            "one\ntwo\n"
-        );
-    }
-
-    #[test]
-    fn a_connection_that_gets_no_answer_is_replaced() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let target = Target::Tcp(listener.local_addr().unwrap());
-        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
-        // The first connection fills the listener's queue, so the kernel ignores the second.
-        rustix::net::listen(&listener, 0).unwrap();
-        remote
-            .lost(io::ErrorKind::BrokenPipe.into(), Timestamp(0))
-            .unwrap_err();
-        remote
-            .push(&entry(b"one"), remote.send_at().unwrap())
-            .unwrap();
-        assert_eq!(remote.queue.len(), 1);
-
-        listener.accept().unwrap();
-        let inode = |remote: &Remote| {
-            rustix::fs::fstat(&remote.socket.as_ref().unwrap().fd)
-                .unwrap()
-                .st_ino
-        };
-        let unanswered = inode(&remote);
-        remote.send(remote.send_at().unwrap()).unwrap();
-        assert_ne!(inode(&remote), unanswered);
-        let (mut service, _) = listener.accept().unwrap();
-        remote.send(Timestamp(0)).unwrap();
-        assert_eq!(remote.send_at(), None);
-        assert_eq!(service.read(&mut [0; 16]).unwrap(), 4);
-    }
-
-    #[test]
-    fn a_service_that_does_not_answer_stops_the_container_only_for_one_attempt() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let target = Target::Tcp(listener.local_addr().unwrap());
-        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
-        rustix::net::listen(&listener, 0).unwrap();
-        rustix::net::shutdown(
-            &remote.socket.as_ref().unwrap().fd,
-            rustix::net::Shutdown::Write,
-        )
-        .unwrap();
-        remote
-            .push(&entry(&vec![b'x'; QUEUE_BYTES]), Timestamp(0))
-            .unwrap();
-        assert!(remote.is_full());
-
-        let error = remote.send(remote.send_at().unwrap()).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        remote
-            .push(&entry(b"dropped"), remote.send_at().unwrap())
-            .unwrap();
-        assert!(!remote.is_full() && remote.losses.take_all() == 1);
-    }
-
-    #[test]
-    fn a_restart_of_the_service_loses_nothing() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let bind = || {
-            let _ = std::fs::remove_file(&path);
-            let service = UnixDatagram::bind(&path).unwrap();
-            service.set_nonblocking(true).unwrap();
-            service
-        };
-        let service = bind();
-        let target = Target::Unix(vec![path.clone()]);
-        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
-        drop(service);
-        let service = bind();
-        remote.push(&entry(b"one"), Timestamp(1)).unwrap();
-        assert_eq!(service.recv(&mut [0; 16]).unwrap(), 4);
-
-        // The container ends before the next attempt.
-        drop(service);
-        assert!(remote.push(&entry(b"last"), Timestamp(1)).is_err());
-        let service = bind();
-        remote.finish().unwrap();
-        assert_eq!(service.recv(&mut [0; 16]).unwrap(), 5);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::{duration, size};
-use shoal_runtime::logs::remote::OutagePolicy;
+use shoal_runtime::logs::remote::{OUTAGE_BYTES, OutagePolicy};
 
 use super::{Address, Driver, Given, endpoint, invalid, number, retrying, switch, value};
 
@@ -28,10 +28,14 @@ pub(super) const OPTIONS: &[&str] = &[
     RETRY_WAIT,
     SUB_SECOND,
     REQUEST_ACK,
+    WRITE_TIMEOUT,
 ];
-pub(super) const IGNORED: &[&str] = &[MAX_RETRIES, RECONNECT_INTERVAL, WRITE_TIMEOUT];
+pub(super) const IGNORED: &[&str] = &[MAX_RETRIES, RECONNECT_INTERVAL];
 
 const PORT: u16 = 24224;
+/// Memory for the lines of [`BUFFER_LIMIT`]. Many files give a size there, such as `8MB`, which means millions
+/// of lines.
+const LARGEST_QUEUE_BYTES: usize = 128 << 20;
 
 pub(super) fn driver(given: &Given) -> Result<Driver, Failure> {
     // Users of this option count on a delivery that the driver does not guarantee.
@@ -44,16 +48,23 @@ pub(super) fn driver(given: &Given) -> Result<Driver, Failure> {
     let time = |name| value(given, name, "a duration such as 500ms", parse_duration);
     number(given, MAX_RETRIES)?;
     time(RECONNECT_INTERVAL)?;
-    time(WRITE_TIMEOUT)?;
 
     let forms = "HOST[:PORT], tcp://HOST[:PORT] or unix:///PATH; TLS needs a relay on this host";
     let address = value(given, ADDRESS, forms, address)?;
     let limit = value(given, BUFFER_LIMIT, "a number of lines", size::bytes)?;
+    let limit = limit.filter(|limit| *limit > 0);
+    let is_async = switch(given, ASYNC)?.or(switch(given, ASYNC_CONNECT)?) == Some(true);
+    let max_memory_bytes = match limit {
+        _ if given.contains_key("max-buffer-size") => None,
+        Some(_) => Some(LARGEST_QUEUE_BYTES),
+        None => is_async.then_some(OUTAGE_BYTES),
+    };
+
     let outage = OutagePolicy {
-        connects_later: switch(given, ASYNC)?.or(switch(given, ASYNC_CONNECT)?) == Some(true),
-        max_messages: limit
-            .filter(|limit| *limit > 0)
-            .and_then(|limit| limit.try_into().ok()),
+        connects_later: is_async,
+        max_messages: limit.and_then(|limit| limit.try_into().ok()),
+        max_memory_bytes,
+        write_timeout: time(WRITE_TIMEOUT)?.filter(|timeout| !timeout.is_zero()),
         ..retrying(time(RETRY_WAIT)?)
     };
     Ok(Driver::Fluentd {
@@ -103,11 +114,43 @@ mod tests {
                 connects_later: true,
                 retry_pause: Duration::from_secs(2),
                 max_messages: Some(1024),
+                max_memory_bytes: Some(LARGEST_QUEUE_BYTES),
+                write_timeout: None,
             },
             has_nanoseconds: false,
         };
         assert_eq!(options.driver, expected);
         assert!(options.cached && !options.buffer.is_blocking());
+    }
+
+    fn outage(given: &[(&str, &str)]) -> OutagePolicy {
+        match read("fluentd", given).unwrap().driver {
+            Driver::Fluentd { outage, .. } => outage,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_given_size_of_the_buffer_wins() {
+        let sized = [
+            ("mode", "non-blocking"),
+            ("max-buffer-size", "2m"),
+            (ASYNC, "true"),
+            (BUFFER_LIMIT, "9"),
+        ];
+        assert_eq!(outage(&sized).max_memory_bytes, None);
+        assert_eq!(outage(&sized).max_messages, Some(9));
+        assert_eq!(
+            outage(&[(ASYNC, "true")]).max_memory_bytes,
+            Some(OUTAGE_BYTES)
+        );
+    }
+
+    #[test]
+    fn a_write_timeout_of_zero_is_none() {
+        let timeout = |text: &str| outage(&[(WRITE_TIMEOUT, text)]).write_timeout;
+        assert_eq!(timeout("5s"), Some(Duration::from_secs(5)));
+        assert_eq!(timeout("0s"), None);
     }
 
     #[test]
