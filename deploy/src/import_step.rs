@@ -77,7 +77,7 @@ impl ImportStepArgs {
         match self.step {
             Step::ReadJournal => {
                 let journal = read_journal(&folder(&shoal).await?)?;
-                output::line(serde_json::to_string(&journal)?)
+                output::exact_line(serde_json::to_string(&journal)?)
             }
             Step::WriteJournal => {
                 let mut text = Vec::new();

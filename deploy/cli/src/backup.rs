@@ -13,8 +13,8 @@ use crate::client::escape;
 use crate::context::Context;
 use crate::exit::Failures;
 use crate::listing::{Listing, Row, row};
+use crate::parse;
 use crate::volume::cluster::size;
-use crate::{human, parse};
 
 /// Back up volumes and the cluster's state, and restore them
 #[derive(Debug, Args)]
@@ -224,8 +224,8 @@ fn backup_row(backup: &Backup) -> Row {
     row([
         ("ID", backup.id.chars().take(8).collect()),
         ("CreatedAt", to_the_second(&backup.created_at)),
-        ("Of", human::printable(&of)),
-        ("Volumes", human::printable(&backup.volumes.join(", "))),
+        ("Of", of),
+        ("Volumes", backup.volumes.join(", ")),
         ("Size", size(backup.size_bytes)),
         ("Target", backup.target.clone()),
     ])

@@ -55,7 +55,7 @@ impl CompletionArgs {
     /// Prints the completion script for `command`, the grammar of the program.
     pub(crate) async fn run(self, command: Command) -> anyhow::Result<()> {
         let Some((prefix, before)) = self.words.split_last() else {
-            return super::output::text(script(self.shell, command));
+            return super::output::exact_text(script(self.shell, command));
         };
         // An error message would garble the line that the user is typing.
         let names = names::complete(command, before, prefix).await;

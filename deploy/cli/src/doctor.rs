@@ -77,7 +77,7 @@ impl DoctorArgs {
         };
         match self.format.as_deref() {
             None | Some("") => output::line(render(&report, most))?,
-            Some("json") => output::line(serde_json::to_string(&report)?)?,
+            Some("json") => output::exact_line(serde_json::to_string(&report)?)?,
             template => output::inspected(template, &[serde_json::to_value(&report)?])?,
         }
 
@@ -150,19 +150,14 @@ fn render(report: &Report, most: usize) -> String {
     let counts = Severity::ALL.map(|severity| count(&groups, severity));
     lines.push(format!("Checked {scope}: {}", counts.join(", ")));
 
-    Vec::from_iter(lines.iter().map(|line| printable_command(line))).join("\n")
+    Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")
 }
 
 /// Shows findings as the doctor does, without its summary.
 pub(crate) fn describe(findings: &[Finding]) -> String {
     let groups = findings.chunk_by(|one, other| one.check == other.check);
     let lines = groups.flat_map(|group| group_lines(group, SHOWN_PER_GROUP));
-    Vec::from_iter(lines.map(|line| printable_command(&line))).join("\n")
-}
-
-/// Backslashes stay single, because they are part of the commands.
-fn printable_command(line: &str) -> String {
-    Vec::from_iter(line.split('\\').map(printable)).join("\\")
+    Vec::from_iter(lines.map(|line| printable(&line))).join("\n")
 }
 
 fn count(groups: &[&[Finding]], severity: Severity) -> String {

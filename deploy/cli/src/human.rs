@@ -1,6 +1,10 @@
 //! Formats sizes, durations, times and ids for people, with docker's wording.
 
+mod controls;
+
 use jiff::Timestamp;
+
+pub(crate) use controls::{printable, printable_json, printable_lines};
 
 /// Formats a duration in words, such as `About a minute` or `3 hours`.
 pub(crate) fn span(seconds: i64) -> String {
@@ -113,18 +117,6 @@ pub(crate) fn binary_size(bytes: i64) -> String {
         &["B", "KiB", "MiB", "GiB", "TiB", "PiB"],
         4,
     )
-}
-
-/// Escapes control characters, with which a text could command the terminal or forge a line.
-pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::new();
-    for character in text.chars() {
-        match character {
-            '"' | '\'' => shown.push(character),
-            _ => shown.extend(character.escape_debug()),
-        }
-    }
-    shown
 }
 
 /// Lists the first names of `total` ones.

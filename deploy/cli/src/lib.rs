@@ -74,6 +74,7 @@ pub(crate) mod terminal;
 #[cfg(test)]
 mod testing;
 mod user;
+mod user_template;
 mod volume;
 
 use std::ffi::OsString;

@@ -1,13 +1,13 @@
 //! Prints lists as docker's `ls` commands do: as a table, as JSON lines, as ids only, or through a
 //! template of the user.
 
-use std::io::Write as _;
-
 use serde_json::{Map, Value};
 
 use shoal_proto::go_template::{LABELS, Template};
 
-use super::table;
+use super::human::{printable, printable_json};
+use super::user_template::UserTemplate;
+use super::{output, table};
 
 /// One line of a list: a map from field names to values. All values are texts.
 pub(crate) type Row = Map<String, Value>;
@@ -52,9 +52,10 @@ impl Listing {
         let text = self
             .render(format, quiet, rows)
             .map_err(anyhow::Error::msg)?;
-        Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+        output::exact_text(text)
     }
 
+    /// Returns the text for [`output::exact_text`]. The cells of a table have no control characters.
     pub(crate) fn render(
         &self,
         format: Option<&str>,
@@ -98,14 +99,15 @@ impl Listing {
         let strict = template.strict();
         for row in rows {
             text.push('\n');
-            text.push_str(&strict.render(row)?.replace('\n', " "));
+            let cells = printable_json(row, |cell| printable(&cell.replace('\n', " ")));
+            text.push_str(&strict.render(&cells)?.replace('\n', " "));
         }
         Ok(table::align(&text))
     }
 }
 
 fn lines(template: &str, rows: &[Value]) -> Result<String, String> {
-    let template = Template::parse_format(template)?.strict();
+    let template = UserTemplate::parse(template)?.strict();
     let mut text = String::new();
     for row in rows {
         text.push_str(&template.render(row)?);
@@ -140,6 +142,21 @@ mod tests {
         LISTING
             .render(format, quiet, rows())
             .unwrap_or_else(|error| error)
+    }
+
+    #[test]
+    fn a_value_can_leave_neither_its_cell_nor_command_the_terminal() {
+        let fields = row([("ID", "a\tb\nc".to_owned()), ("Name", "\x1b[2J".to_owned())]);
+        let rows = vec![with_labels(fields, &json!({"k": "\u{9b}\r"}))];
+        let render = |format: &str| LISTING.render(Some(format), false, rows.clone()).unwrap();
+        assert_eq!(render("table"), "ID        NAME\na\\tb c    \\u{1b}[2J\n");
+        assert_eq!(render("table {{.Label \"k\"}}"), "k\n\\u{9b}\\r\n");
+
+        let exact: Value = serde_json::from_str(&render("json")).unwrap();
+        assert_eq!(
+            exact,
+            json!({"ID": "a\tb\nc", "Name": "\x1b[2J", "Labels": "k=\u{9b}\r"})
+        );
     }
 
     #[test]

@@ -340,7 +340,7 @@ impl InspectArgs {
                 } else {
                     document(&images)
                 };
-                output::line(output::indented(&shown)?)
+                output::exact_line(output::indented(&shown)?)
             }
             [name, ..] => self.show_remote(context, *name).await,
             [] => Ok(()),
@@ -352,18 +352,18 @@ impl InspectArgs {
         let manifests = ["OCIManifest", "SchemaV2Manifest"].map(|kind| entry.at(kind));
         let manifest = manifests.into_iter().find(|manifest| !manifest.is_null());
         let shown = manifest.filter(|_| !self.verbose).unwrap_or(entry);
-        output::line(output::indented(shown)?)
+        output::exact_line(output::indented(shown)?)
     }
 
     async fn show_remote(&self, context: &Context, name: Name<'_>) -> anyhow::Result<()> {
         let found = find(context, name).await?;
         if !self.verbose {
-            return output::line(output::indented(&found.manifest)?);
+            return output::exact_line(output::indented(&found.manifest)?);
         }
         let children = found.manifest.items("manifests").to_vec();
         if children.is_empty() {
             let described = entry(name.full(), found);
-            return output::line(output::indented(&described)?);
+            return output::exact_line(output::indented(&described)?);
         }
         let mut all = Vec::new();
         for child in children {
@@ -375,7 +375,7 @@ impl InspectArgs {
                 manifest,
             ));
         }
-        output::line(output::indented(&Value::Array(all))?)
+        output::exact_line(output::indented(&Value::Array(all))?)
     }
 }
 

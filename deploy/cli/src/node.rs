@@ -10,7 +10,7 @@ use shoal_proto::level::release_of;
 use super::client::{Filters, escape};
 use super::context::Context;
 use super::exit::{Failures, fail};
-use super::human::binary_size;
+use super::human::{binary_size, printable, printable_json};
 use super::listing::{Listing, Row, row};
 use super::order::natural;
 use super::output;
@@ -284,7 +284,7 @@ impl InspectArgs {
         }
         if self.pretty || self.format.as_deref() == Some("pretty") {
             for node in nodes {
-                let node = Document::<Node>::new(node)?;
+                let node = Document::<Node>::new(printable_json(&node, printable))?;
                 output::text(pretty(&node))?;
             }
         } else {
@@ -304,7 +304,7 @@ impl ListArgs {
             .await?;
         let info = context.info().await?;
         nodes.sort_by_cached_key(|node| natural(&node.description.hostname));
-        output::text(self.render(&nodes, &info).map_err(anyhow::Error::msg)?)
+        output::exact_text(self.render(&nodes, &info).map_err(anyhow::Error::msg)?)
     }
 
     /// The default table is docker's, and gains a column while a node has problems.

@@ -10,7 +10,7 @@ use shoal_proto::receiver::Form;
 use crate::client::{Request, escape};
 use crate::context::Context;
 use crate::exit::Failures;
-use crate::human::{self, printable};
+use crate::human;
 use crate::listing::{Listing, Row, row};
 use crate::output;
 
@@ -167,6 +167,6 @@ fn receiver_row(receiver: ListedReceiver, now: Timestamp) -> Row {
         ("Delivered", delivered),
         ("DeliveredAt", receiver.delivered_at.unwrap_or_default()),
         ("RetryAt", receiver.retry_at.unwrap_or_default()),
-        ("Error", printable(&receiver.error)),
+        ("Error", receiver.error),
     ])
 }

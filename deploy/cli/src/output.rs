@@ -1,17 +1,29 @@
-//! Functions that print a command's output.
+//! Functions that print a command's output. They escape control characters, unless their name has `exact`.
 
 use std::io::Write as _;
 
 use serde_json::Value;
 
-use shoal_proto::go_template::Template;
+use crate::human::printable_lines;
+use crate::user_template::UserTemplate;
 
+/// Prints a text for people on standard output, and a line end. JSON needs [`exact_line`].
 pub fn line(text: impl AsRef<str>) -> anyhow::Result<()> {
+    exact_line(printable_lines(text.as_ref()))
+}
+
+/// Prints a text for people on standard output without adding a line end.
+pub(crate) fn text(text: impl AsRef<str>) -> anyhow::Result<()> {
+    exact_text(printable_lines(text.as_ref()))
+}
+
+/// Prints data for programs, or a text with colours whose values are escaped already, and a line end.
+pub fn exact_line(text: impl AsRef<str>) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stdout().lock(), "{}", text.as_ref())?)
 }
 
-/// Prints a text on standard output without adding a line end.
-pub(crate) fn text(text: impl AsRef<str>) -> anyhow::Result<()> {
+/// Prints as [`exact_line`] does, without adding a line end.
+pub(crate) fn exact_text(text: impl AsRef<str>) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(text.as_ref().as_bytes())?;
     Ok(stdout.flush()?)
@@ -19,7 +31,11 @@ pub(crate) fn text(text: impl AsRef<str>) -> anyhow::Result<()> {
 
 /// Prints a line on standard error.
 pub fn note(text: impl AsRef<str>) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
+    let _ = writeln!(
+        std::io::stderr().lock(),
+        "{}",
+        printable_lines(text.as_ref())
+    );
 }
 
 /// Prints the warnings that are not empty on standard error.
@@ -33,12 +49,14 @@ pub(crate) fn warnings(warnings: &[String]) {
 /// through the template `format`.
 pub(crate) fn inspected(format: Option<&str>, objects: &[Value]) -> anyhow::Result<()> {
     match format.filter(|format| !format.is_empty()) {
-        None | Some("json") if format == Some("json") => line(serde_json::to_string(objects)?),
-        None => line(indented(objects)?),
+        None | Some("json") if format == Some("json") => {
+            exact_line(serde_json::to_string(objects)?)
+        }
+        None => exact_line(indented(objects)?),
         Some(format) => {
-            let template = Template::parse_format(format).map_err(anyhow::Error::msg)?;
+            let template = UserTemplate::parse(format).map_err(anyhow::Error::msg)?;
             for object in objects {
-                line(template.render(object).map_err(anyhow::Error::msg)?)?;
+                exact_line(template.render(object).map_err(anyhow::Error::msg)?)?;
             }
             Ok(())
         }

@@ -15,7 +15,7 @@ use super::client::{Filters, escape};
 use super::container::lifecycle;
 use super::context::Context;
 use super::exit::Failures;
-use super::human;
+use super::human::{self, printable, printable_json};
 use super::listing::{Listing, Row, row, with_labels};
 use super::output;
 use super::parse::pair;
@@ -221,7 +221,7 @@ impl InspectArgs {
         }
         if self.pretty || self.format.as_deref() == Some("pretty") {
             for object in objects {
-                let object = Document::<Payload>::new(object)?;
+                let object = Document::<Payload>::new(printable_json(&object, printable))?;
                 output::text(pretty(&object))?;
             }
         } else {

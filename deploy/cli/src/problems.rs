@@ -80,7 +80,7 @@ async fn list(context: &Context, format: Option<&str>) -> anyhow::Result<()> {
     let problems: Vec<ListedProblem> = context.client.get(PATH).decode().await?;
     match format {
         None | Some("") => output::line(render(&problems, context.now()))?,
-        Some("json") => output::line(serde_json::to_string(&problems)?)?,
+        Some("json") => output::exact_line(serde_json::to_string(&problems)?)?,
         template => {
             let values = problems.iter().map(serde_json::to_value);
             output::inspected(template, &values.collect::<Result<Vec<_>, _>>()?)?;

@@ -58,9 +58,9 @@ impl RefreshFlags {
             let (text, warnings) = sample().await?;
 
             if !self.no_stream && terminal::stdout_is_terminal() {
-                output::text("\x1b[H\x1b[J")?;
+                output::exact_text("\x1b[H\x1b[J")?;
             }
-            output::text(text)?;
+            output::exact_text(text)?;
             for warning in warnings {
                 output::note(format!("WARNING: {warning}"));
             }

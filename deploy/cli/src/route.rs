@@ -83,7 +83,7 @@ impl RouteArgs {
             RouteCommand::Ca => {
                 let root: LocalAuthority =
                     context.client.get(format!("{PATH}/ca")).decode().await?;
-                output::text(root.certificate)
+                output::exact_text(root.certificate)
             }
             RouteCommand::Ls { format, quiet } => list(context, format.as_deref(), quiet).await,
             RouteCommand::Retry { hosts } => {
@@ -148,11 +148,11 @@ fn route_row(route: &RouteEntry, now: Timestamp) -> anyhow::Result<Row> {
             format!("{}/{}", route.running_tasks, route.desired_tasks),
         ),
         ("Certificate", certificate.state),
-        ("Issuer", printable(&certificate.issuer)),
+        ("Issuer", certificate.issuer),
         ("Expires", expires),
         ("ExpiresAt", certificate.expires_at.unwrap_or_default()),
         ("RenewsAt", certificate.renews_at.unwrap_or_default()),
-        ("Message", printable(&certificate.message)),
+        ("Message", certificate.message),
     ]))
 }
 

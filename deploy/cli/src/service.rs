@@ -288,7 +288,7 @@ impl InspectArgs {
                     let network = request.decode::<NetworkSummary>().await;
                     networks.push(network.map_or_else(|_| id.to_owned(), |found| found.name));
                 }
-                output::text(pretty::show(&service, &networks))?;
+                output::text(pretty::show(&service, &networks)?)?;
             }
         } else {
             output::inspected(self.format.as_deref(), &services)?;

@@ -16,10 +16,11 @@ use super::client::stream::each_document;
 use super::client::{Filters, escape, is_not_found, status_of};
 use super::context::Context;
 use super::exit::{Failures, fail};
+use super::human::printable;
 use super::look::Look as _;
 use super::output;
 use super::parse::time;
-use shoal_proto::go_template::Template;
+use super::user_template::UserTemplate;
 
 pub(crate) use info::InfoArgs;
 
@@ -85,12 +86,12 @@ impl VersionArgs {
             .map(|error| fail(1, format!("{error:#}")));
         let both = json!({"Client": client, "Server": server.unwrap_or(Value::Null)});
         match self.format.as_deref().filter(|format| !format.is_empty()) {
-            Some("json") => output::line(both.to_string())?,
+            Some("json") => output::exact_line(both.to_string())?,
             Some(format) => {
-                let text = Template::parse_format(format)
+                let text = UserTemplate::parse(format)
                     .and_then(|template| template.render(&both))
                     .map_err(anyhow::Error::msg)?;
-                output::line(text)?;
+                output::exact_line(text)?;
             }
             None => output::text(version_text(&both))?,
         }
@@ -199,8 +200,8 @@ impl EventsArgs {
             .query_some("until", instant(&self.until)?);
         let template = match self.format.as_deref() {
             None | Some("") => None,
-            Some("json") => Some(Template::parse_format("{{json .}}").map_err(anyhow::Error::msg)?),
-            Some(format) => Some(Template::parse_format(format).map_err(anyhow::Error::msg)?),
+            Some("json") => Some(UserTemplate::parse("{{json .}}").map_err(anyhow::Error::msg)?),
+            Some(format) => Some(UserTemplate::parse(format).map_err(anyhow::Error::msg)?),
         };
 
         each_document(request.send().await?.into_body(), |event| {
@@ -208,7 +209,7 @@ impl EventsArgs {
                 Some(template) => template.render(&event).map_err(anyhow::Error::msg)?,
                 None => event_text(&event),
             };
-            output::line(text)?;
+            output::exact_line(text)?;
             Ok(std::io::stdout().lock().flush()?)
         })
         .await
@@ -243,12 +244,12 @@ fn event_text(event: &Value) -> String {
         format!(" ({})", attributes.join(", "))
     };
 
-    format!(
+    printable(&format!(
         "{when} {} {} {}{attributes}",
         event.text("Type"),
         event.text("Action"),
         event.text("Actor.ID")
-    )
+    ))
 }
 
 /// Return low-level information on Shoal objects
@@ -339,6 +340,12 @@ impl InspectArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_label_cannot_forge_an_event() {
+        let event = json!({"Actor": {"Attributes": {"a": "\n\x1b[2J"}}});
+        assert!(event_text(&event).ends_with(r"(a=\n\u{1b}[2J)"));
+    }
 
     #[test]
     fn events_read_as_dockers() {

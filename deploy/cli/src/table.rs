@@ -3,8 +3,15 @@
 
 use std::fmt::Write as _;
 
+use crate::human::printable;
+
 const MINIMUM_WIDTH: usize = 10;
 const PADDING: usize = 3;
+
+/// Returns a line for [`align`]. Tabs and line ends within a cell are escaped.
+pub(crate) fn line(cells: &[impl AsRef<str>]) -> String {
+    Vec::from_iter(cells.iter().map(|cell| printable(cell.as_ref()))).join("\t")
+}
 
 /// Aligns lines whose cells are separated by tabs. The last cell of a line does not affect the
 /// alignment. A line without a cell in a column ends that column, so the lines below are aligned
@@ -100,6 +107,11 @@ mod tests {
             align("aaaaaaaaaaaaaaa\tb\nx\na\tb\n"),
             "aaaaaaaaaaaaaaa   b\nx\na         b\n"
         );
+    }
+
+    #[test]
+    fn a_cell_adds_no_column_and_no_line() {
+        assert_eq!(line(&["a\tb", "c\nd"]), "a\\tb\tc\\nd");
     }
 
     proptest! {

@@ -240,7 +240,7 @@ impl TopArgs {
                 lines.push(format!("SERVICE\t#\t{}", answer.texts("Titles").join("\t")));
             }
             for process in answer.items("Processes") {
-                let cells = process.texts("").join("\t");
+                let cells = table::line(&process.texts(""));
                 lines.push(format!(
                     "{}\t{}\t{cells}",
                     container.service, container.number

@@ -105,7 +105,7 @@ impl ConfigArgs {
         match &self.output {
             Some(path) => std::fs::write(path, text)
                 .with_context(|| format!("cannot write {}", path.display())),
-            None => output::text(text),
+            None => output::exact_text(text),
         }
     }
 
@@ -165,7 +165,12 @@ fn variables(uses: &[VariableUse], is_json: bool) -> anyhow::Result<String> {
         let alternative = uses.iter().find_map(|one| one.alternative.as_deref());
         let alternative = alternative.unwrap_or_default();
 
-        lines.push(format!("{name}\t{is_required}\t{default}\t{alternative}"));
+        lines.push(table::line(&[
+            name,
+            is_required.to_string().as_str(),
+            default,
+            alternative,
+        ]));
         let object = json!({
             "Name": name,
             "Required": is_required,

@@ -213,7 +213,7 @@ impl LsArgs {
         let rows = Vec::from_iter(projects.iter().map(|(name, all)| project_row(name, all)));
         match self.format.as_deref() {
             // Docker prints one list here, and not a line for each row.
-            Some("json") => output::line(serde_json::to_string(&rows)?),
+            Some("json") => output::exact_line(serde_json::to_string(&rows)?),
             format => PROJECTS.print(format, self.quiet, rows),
         }
     }

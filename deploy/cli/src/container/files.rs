@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::archive_file::{Keep, save_to};
 use crate::client::escape;
 use crate::context::Context;
+use crate::human::printable;
 use crate::image::split_name;
 use crate::look::Look as _;
 use crate::output;
@@ -101,7 +102,7 @@ fn changes_text(changes: &[Value]) -> String {
             format!(
                 "{} {}\n",
                 letter(change.number("Kind")),
-                change.text("Path")
+                printable(change.text("Path"))
             )
         })
         .collect()

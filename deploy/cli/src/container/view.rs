@@ -137,10 +137,10 @@ impl TopArgs {
             .query_some("ps_args", options)
             .json()
             .await?;
-        let mut text = answer.texts("Titles").join("\t");
+        let mut text = table::line(&answer.texts("Titles"));
         for process in answer.items("Processes") {
             text.push('\n');
-            text.push_str(&process.texts("").join("\t"));
+            text.push_str(&table::line(&process.texts("")));
         }
 
         output::text(table::align_with(&text, 20))

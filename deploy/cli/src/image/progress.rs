@@ -26,7 +26,7 @@ pub(crate) enum To {
 impl To {
     fn print(self, text: &str) -> anyhow::Result<()> {
         match self {
-            Self::Stdout => output::text(text),
+            Self::Stdout => output::exact_text(text),
             Self::Stderr => Ok(std::io::stderr().lock().write_all(text.as_bytes())?),
             Self::Nowhere => Ok(()),
         }
@@ -76,9 +76,14 @@ impl Lines {
         let stream = message.text("stream");
         if !stream.is_empty() {
             self.layers.clear();
-            return stream.to_owned();
+            return human::printable_lines(stream);
         }
 
+        // Only a status without an id may have several lines, because it is never drawn again.
+        let message = &match message.text("id") {
+            "" => human::printable_json(message, human::printable_lines),
+            _ => human::printable_json(message, human::printable),
+        };
         let id = message.text("id");
         let status = message.text("status");
         if status.is_empty() {
@@ -273,6 +278,20 @@ mod tests {
         );
         assert_eq!(line(&message, 45), "0123456789ab: Downloading     50B/100B");
         assert_eq!(line(&message, 10), "0123456789");
+    }
+
+    #[test]
+    fn a_registry_cannot_command_the_terminal() {
+        for (message, shown) in [
+            (
+                json!({"id": "a\n", "status": "\x1b[2J"}),
+                "a\\n: \\u{1b}[2J\n",
+            ),
+            (json!({"status": "a\n\x07"}), "a\n\\u{7}\n"),
+            (json!({"stream": "\x1b[2J\n"}), "\\u{1b}[2J\n"),
+        ] {
+            assert_eq!(Lines::default().show(&message, Some((24, 80))), shown);
+        }
     }
 
     proptest! {

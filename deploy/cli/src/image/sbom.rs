@@ -33,7 +33,7 @@ impl SbomArgs {
         let get = |path| context.client.get(path).query("image", &self.image);
         let software: Software = get("/shoal/v1/images/software").decode().await?;
 
-        output::line(match self.format {
+        output::exact_line(match self.format {
             Format::Table => table(&software.packages),
             Format::Json => output::indented(&software)?,
             Format::Spdx => output::indented(&get("/shoal/v1/images/spdx").json().await?)?,

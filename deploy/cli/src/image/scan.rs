@@ -34,7 +34,7 @@ impl ScanArgs {
         exceptions.apply(&mut report);
         self.options.note_unrated(&mut report);
 
-        let printed = output::line(self.render(&report)?);
+        let printed = output::exact_line(self.render(&report)?);
         for gap in &report.gaps {
             output::note(format!("WARNING: {}", printable(&gap.message)));
         }

@@ -30,6 +30,7 @@ pub(super) async fn print(context: &Context, all: bool, filters: &Filters) -> an
         .filters(filters)
         .json()
         .await?;
+    let images = human::printable_json(&images, human::printable);
 
     // As in docker, `--all` also shows images without any name. A filter for them does so, too.
     let shows_unnamed = all || filters.has("dangling");
@@ -42,7 +43,7 @@ pub(super) async fn print(context: &Context, all: bool, filters: &Filters) -> an
     let width = terminal::size()
         .filter(|_| is_terminal)
         .map_or(DEFAULT_WIDTH, |(_, columns)| usize::from(columns));
-    output::text(Tree::of(images).render(width, is_terminal))
+    output::exact_text(Tree::of(images).render(width, is_terminal))
 }
 
 /// Returns whether an image has a tag or a digest in a repository.

@@ -90,7 +90,7 @@ impl Question {
         };
         let has_failed = !result.at("buildError").is_null();
         if self.is_json {
-            output::line(text("result.json").unwrap_or_default())?;
+            output::exact_line(text("result.json").unwrap_or_default())?;
         } else {
             let shown = text("result.txt").unwrap_or_default();
             match (

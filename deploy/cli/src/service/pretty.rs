@@ -1,14 +1,16 @@
 //! The output of `service inspect --pretty`.
 
+use serde_json::json;
 use shoal_api_types::{
-    ContainerSpec, Driver, FileTarget, HealthConfig, JobStatus, Placement, ResourceRequirements,
-    Service, UpdateConfig, UpdateStatus,
+    ContainerSpec, Document, Driver, FileTarget, HealthConfig, JobStatus, Placement,
+    ResourceRequirements, Service, UpdateConfig, UpdateStatus,
 };
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
+use shoal_proto::route::Route;
 
 use super::list::mode;
 use super::routes;
-use crate::human::binary_size;
+use crate::human::{binary_size, printable, printable_json};
 use crate::parse::duration;
 use crate::tasks::capitalized;
 
@@ -19,7 +21,14 @@ pub(super) fn networks(service: &Service) -> Vec<&str> {
 }
 
 /// Formats a service as docker does. `networks` holds the names of the service's networks.
-pub(super) fn show(service: &Service, networks: &[String]) -> String {
+pub(super) fn show(service: &Service, networks: &[String]) -> anyhow::Result<String> {
+    // The label of the routes may have line ends, so it is parsed before it is escaped.
+    let routes = routes::of(&service.spec.labels);
+    let escaped = Document::<Service>::new(printable_json(&json!(service), printable))?;
+    Ok(lines(&escaped, networks, &routes))
+}
+
+fn lines(service: &Service, networks: &[String], routes: &[Route]) -> String {
     let spec = &service.spec;
     let task = service.spec.task_template.clone();
     let container_spec = task.container_spec.unwrap_or_default();
@@ -60,10 +69,10 @@ pub(super) fn show(service: &Service, networks: &[String]) -> String {
         text.push_str(&format!(" Bandwidth:\t{limit}\n"));
     }
     if !networks.is_empty() {
-        text.push_str(&format!("Networks: {} \n", networks.join(" ")));
+        text.push_str(&format!("Networks: {} \n", printable(&networks.join(" "))));
     }
 
-    endpoint(&mut text, service);
+    endpoint(&mut text, service, routes);
     health(&mut text, container_spec.healthcheck.as_ref());
     text.push('\n');
     text
@@ -335,7 +344,7 @@ fn resources(text: &mut String, resources: &ResourceRequirements) {
     }
 }
 
-fn endpoint(text: &mut String, service: &Service) {
+fn endpoint(text: &mut String, service: &Service, routes: &[Route]) {
     let spec = service.spec.endpoint_spec.as_ref();
     let mode = spec.map_or("", |spec| &spec.mode);
     text.push_str(&format!("Endpoint Mode:\t{mode}\n"));
@@ -354,7 +363,7 @@ fn endpoint(text: &mut String, service: &Service) {
         ));
     }
 
-    for (index, route) in routes::of(&service.spec.labels).iter().enumerate() {
+    for (index, route) in routes.iter().enumerate() {
         let heading = if index == 0 { "Routes:\n" } else { "" };
         text.push_str(&format!("{heading} {}\n", routes::written(route)));
     }
@@ -362,8 +371,6 @@ fn endpoint(text: &mut String, service: &Service) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::testing::typed;
 
@@ -373,13 +380,27 @@ mod tests {
             "ContainerSpec": {"Mounts": [{"Target": "/a"}, {"Target": "/b"}]},
             "LogDriver": {"Options": {"max-size": "1m"}},
         }}}));
-        let text = show(&service, &[]);
+        let text = show(&service, &[]).unwrap();
         assert_eq!(text.matches("Mounts:").count(), 1, "{text}");
         assert_eq!(text.matches(" Target:").count(), 2, "{text}");
         assert!(
             text.contains("Log Driver:\n LogOpts:\n  max-size:"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_label_or_an_argument_stays_in_its_line() {
+        let service: Service = typed(json!({"Spec": {
+            "Labels": {"a\x1b[2J": "b\nName:\tother"},
+            "TaskTemplate": {"ContainerSpec": {"Args": ["\u{202e}\r"]}},
+        }}));
+        let text = show(&service, &[]).unwrap();
+        assert!(
+            text.contains("\n a\\u{1b}[2J=b\\nName:\\tother\n"),
+            "{text}"
+        );
+        assert!(text.contains(" Args:\t\t\\u{202e}\\r\n"), "{text}");
     }
 
     /// The expected text is the output of docker 28, including parts that few services have.
@@ -441,6 +462,9 @@ mod tests {
             "",
             "",
         ];
-        assert_eq!(show(&service, &["app".to_owned()]), expected.join("\n"));
+        assert_eq!(
+            show(&service, &["app".to_owned()]).unwrap(),
+            expected.join("\n")
+        );
     }
 }

@@ -54,7 +54,7 @@ impl ScanArgs {
         }
 
         let reports = Vec::from_iter(scan.images.iter().map(|image| &image.report));
-        let printed = output::line(match self.options.format {
+        let printed = output::exact_line(match self.options.format {
             Format::Table => tables(&scan.images) + &self.conclusion(&scan, &reports),
             Format::Json => output::indented(&scan)?,
             Format::Sarif => {

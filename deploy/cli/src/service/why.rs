@@ -38,7 +38,7 @@ impl WhyArgs {
 
         match self.format.as_deref() {
             None | Some("") => output::line(render(&request.decode().await?, most_nodes)),
-            Some("json") => output::line(request.json().await?.to_string()),
+            Some("json") => output::exact_line(request.json().await?.to_string()),
             template => output::inspected(template, &[request.json().await?]),
         }
     }

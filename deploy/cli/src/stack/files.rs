@@ -71,6 +71,6 @@ impl ConfigArgs {
         if self.skip_interpolation {
             options.skip.push(Skip::Interpolation);
         }
-        output::text(stack::to_yaml(project::load(&options)?))
+        output::exact_text(stack::to_yaml(project::load(&options)?))
     }
 }

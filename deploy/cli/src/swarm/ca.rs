@@ -67,7 +67,7 @@ impl CaArgs {
         {
             output::note(text);
         }
-        output::line(swarm.info.tls_info.trust_root.trim_end())
+        output::exact_line(swarm.info.tls_info.trust_root.trim_end())
     }
 
     async fn begin(&self, context: &Context) -> anyhow::Result<()> {

@@ -6,11 +6,11 @@ use shoal_proto::extension::HOLD_LEVEL;
 
 use crate::context::Context;
 use crate::exit::fail;
-use crate::human::binary_size;
+use crate::human::{binary_size, printable, printable_json};
 use crate::look::{Look as _, set};
 use crate::output;
 use crate::parse::duration;
-use shoal_proto::go_template::Template;
+use crate::user_template::UserTemplate;
 
 /// Display system-wide information
 #[derive(Debug, Args)]
@@ -34,16 +34,16 @@ impl InfoArgs {
                     json!({"Version": env!("CARGO_PKG_VERSION"), "Host": host}),
                 );
                 if format == "json" {
-                    return output::line(info.to_string());
+                    return output::exact_line(info.to_string());
                 }
-                output::line(
-                    Template::parse_format(format)
+                output::exact_line(
+                    UserTemplate::parse(format)
                         .and_then(|template| template.render(&info))
                         .map_err(anyhow::Error::msg)?,
                 )
             }
             None => {
-                output::text(text(&info, &host))?;
+                output::text(text(&printable_json(&info, printable), &host))?;
                 for warning in info.texts("Warnings") {
                     output::note(warning);
                 }

@@ -8,6 +8,7 @@ use clap::Args;
 use jiff::Timestamp;
 
 use crate::client::stream::{Channel, Demultiplexer, Source};
+use crate::human::printable;
 use crate::{output, terminal};
 
 /// ANSI colours of the names. Red is left to errors.
@@ -56,7 +57,7 @@ impl Printer {
 
     /// Prints a line about a container, such as `web-1 exited with code 0`.
     pub(crate) fn line(&self, name: &str, text: &str) -> anyhow::Result<()> {
-        output::line(self.paint(name, format!("{name} {text}")))
+        output::exact_line(self.paint(name, printable(&format!("{name} {text}"))))
     }
 
     /// Prints a stream without timestamps until it ends. Its lines get the time of their arrival.
@@ -81,7 +82,7 @@ impl Printer {
     fn print(&self, name: &str, lines: Vec<Line>) -> anyhow::Result<()> {
         let width = self.names.borrow().iter().map(String::len).max();
         let prefix = match width.filter(|_| self.has_prefix) {
-            Some(width) => self.paint(name, format!("{name:<width$}  | ")),
+            Some(width) => self.paint(name, format!("{:<width$}  | ", printable(name))),
             None => String::new(),
         };
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use super::judge::Line;
-use crate::human::ellipsis;
-use crate::terminal;
+use crate::human::{ellipsis, printable};
+use crate::{output, terminal};
 
 const BAR_WIDTH: usize = 50;
 
@@ -82,7 +82,7 @@ impl Screen {
         for line in lines {
             text.push_str(&format!(
                 "\x1b[2K{}\n",
-                ellipsis(&with_bar(line), width - 1)
+                ellipsis(&printable(&with_bar(line)), width - 1)
             ));
         }
 
@@ -109,7 +109,7 @@ impl Screen {
                 continue;
             }
             self.said.insert(line.label.clone(), words.to_owned());
-            let _ = writeln!(std::io::stdout().lock(), "{}: {words}", line.label);
+            let _ = output::line(printable(&format!("{}: {words}", line.label)));
         }
     }
 }
