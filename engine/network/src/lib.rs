@@ -79,6 +79,7 @@ pub use controller::NetworkController;
 pub use create::{check_network, ignored_options};
 pub use data_path::PathProbes;
 pub use endpoint_addresses::{EndpointAddress, EndpointAddresses};
+pub use ports::is_port_taken;
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,
     NetworkStatus, OverlayAttachment, PortPublish, PublishedPort, Sandbox, SandboxOptions,

@@ -16,6 +16,17 @@ use super::types::{PortPublish, PublishedPort};
 /// Range of host ports from which the daemon selects free ports.
 const DYNAMIC_PORTS: (u16, u16) = (32768, 60999);
 
+const TAKEN_HERE: &str = "port is already allocated";
+const TAKEN_ELSEWHERE: &str = "address already in use by another process";
+
+/// Returns whether a port could not be published because a container or a program has it. The
+/// failure's kind cannot tell, because clients expect dockerd's status 500.
+pub fn is_port_taken(failure: &Failure) -> bool {
+    [TAKEN_HERE, TAKEN_ELSEWHERE]
+        .iter()
+        .any(|cause| failure.message.contains(cause))
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct PortKey {
     pub protocol: Protocol,
@@ -267,9 +278,9 @@ impl PortTable {
         let (port, (host_ip, why)) =
             refusal.unwrap_or((request.host_port, (addrs[0], ReserveError::InUse)));
         let why = match why {
-            ReserveError::InUse => "port is already allocated".to_owned(),
+            ReserveError::InUse => TAKEN_HERE.to_owned(),
             ReserveError::Bind(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                "address already in use by another process".to_owned()
+                TAKEN_ELSEWHERE.to_owned()
             }
             ReserveError::Bind(error) if error.kind() == io::ErrorKind::Unsupported => {
                 "the host does not support this protocol on this address \
@@ -448,6 +459,7 @@ mod tests {
             failure.message,
             format!("Bind for 0.0.0.0:{one} failed: port is already allocated")
         );
+        assert!(is_port_taken(&failure));
 
         table
             .reserve(&[PortPublish::new(two, 81, Protocol::Tcp)], None)

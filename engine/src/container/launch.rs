@@ -42,8 +42,8 @@ const NOT_EXECUTABLE: [i32; 2] = [126, 127];
 pub(crate) struct LaunchError {
     pub(crate) failure: Failure,
     pub(crate) exit_code: i32,
-    /// Whether the restart policy tries again. A taken port is no such cause: the container would take the
-    /// port as soon as its present user restarts.
+    /// Whether the restart policy tries again. After a reboot, nearly everything can come late: an address of the
+    /// host, a device, a log server or another container.
     pub(crate) may_pass: bool,
 }
 
@@ -59,10 +59,16 @@ impl LaunchError {
 
 impl From<Failure> for LaunchError {
     fn from(failure: Failure) -> Self {
+        // A removed network or container does not come back. A port or a fixed address that is taken
+        // would go to this container as soon as its present user restarts.
+        let lasts = matches!(
+            failure.kind,
+            ErrorKind::NotFound | ErrorKind::PermissionDenied
+        ) || shoal_network::is_port_taken(&failure);
         Self {
             failure,
             exit_code: super::lifecycle::START_FAILED,
-            may_pass: false,
+            may_pass: !lasts,
         }
     }
 }
@@ -89,8 +95,8 @@ impl From<ShimError> for LaunchError {
         Self {
             failure: Failure::new(kind, message),
             exit_code,
-            // Somebody may repair the program.
-            may_pass: is_broken,
+            // Somebody may repair the program, and a device or a log server may come late.
+            may_pass: true,
         }
     }
 }
@@ -544,6 +550,27 @@ pub(crate) async fn destroy_without_shim(folder: PathBuf) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_policy_gives_up_only_for_removed_and_taken_things() {
+        use ErrorKind::{Conflict, Internal, InvalidArgument, NotFound, PermissionDenied};
+
+        for (kind, message, may_pass) in [
+            (Internal, "Cannot assign requested address", true),
+            (
+                InvalidArgument,
+                "parent interface eth1 does not exist",
+                true,
+            ),
+            (Conflict, "container vpn is exited", true),
+            (Internal, "port is already allocated", false),
+            (PermissionDenied, "Address 10.0.0.2 already in use", false),
+            (NotFound, "network lan not found", false),
+        ] {
+            let error = LaunchError::from(Failure::new(kind, message));
+            assert_eq!(error.may_pass, may_pass, "{message}");
+        }
+    }
 
     #[test]
     fn libcontainer_is_a_name_of_the_built_in_runtime() {

@@ -123,8 +123,10 @@ pub enum Input {
         exit_code: i32,
         error: String,
         at: Timestamp,
-        /// Whether the failure counts as a crash: the restart policy tried the start, and the cause may pass.
+        /// Whether the restart policy applies: the policy wanted the start, and the cause may pass.
         may_retry: bool,
+        /// Whether another attempt counts against the limit of the policy. A wait for the cluster does not.
+        is_counted: bool,
     },
     /// The container's processes were frozen.
     Paused,
@@ -308,6 +310,7 @@ pub fn step(
                 error,
                 at,
                 may_retry,
+                is_counted,
             },
         ) => {
             // As in dockerd, the general code does not hide how the last run has failed.
@@ -315,7 +318,7 @@ pub fn step(
                 next.exit_code = exit_code;
             }
             next.error = error;
-            launch_failed(&mut next, context, at, may_retry)
+            launch_failed(&mut next, context, at, may_retry, is_counted)
         }
         (Phase::Running, Input::Paused) => {
             next.phase = Phase::Paused;
@@ -393,6 +396,7 @@ fn launch_failed(
     context: Context<'_>,
     at: Timestamp,
     may_retry: bool,
+    is_counted: bool,
 ) -> Commands {
     if next.phase == Phase::Restarting {
         next.finished_at = at;
@@ -407,9 +411,8 @@ fn launch_failed(
         // Do not save the record, because the removal deletes it.
         return Commands::from([NOTIFY, Command::RemoveAfter(Duration::ZERO)]);
     }
-    if may_retry
-        && let Some(delay) = plan_counted_restart(next, context.restart, at, Duration::ZERO)
-    {
+    if may_retry && let Some(delay) = plan_restart(next, context.restart, at, Duration::ZERO) {
+        next.restart_count += u64::from(is_counted);
         let mut commands = vec![Command::Persist];
         commands.extend(context.schedule(delay));
         commands.push(NOTIFY);

@@ -24,10 +24,6 @@ use crate::metrics::{Metrics, Step};
 use shoal_runtime::shim::client::Shim;
 use shoal_runtime::shim::config::Restore;
 
-/// Delay before the first retry of a start that failed because the cluster was unavailable.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(15);
-
 /// Who starts a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Starter {
@@ -90,14 +86,21 @@ pub(crate) async fn start_from(
             Ok(())
         }
         Err(error) => {
-            failed(inner, container, &error, by).await;
+            // A user who tries early, as with `compose up` at boot, must not end the policy's attempts.
+            let is_of_policy = by != Starter::User || phase == Phase::Restarting;
+            failed(inner, container, &error, is_of_policy).await;
             Err(error.failure)
         }
     }
 }
 
 /// Cleans up after a failed start and records the error.
-async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchError, by: Starter) {
+async fn failed(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    error: &LaunchError,
+    is_of_policy: bool,
+) {
     tracing::debug!(container = %container.id, error = error.failure.message, "start failed");
     clean_up(inner, container).await;
 
@@ -105,7 +108,8 @@ async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchEr
         exit_code: error.exit_code,
         error: error.failure.message.clone(),
         at: inner.now(),
-        may_retry: error.may_pass && by != Starter::User,
+        may_retry: error.may_pass && is_of_policy,
+        is_counted: error.failure.kind != ErrorKind::Unavailable,
     };
     if let Err(refusal) = transition::apply(inner, container, input).await {
         tracing::error!(container = %container.id, %refusal, "cannot record the failed start");
@@ -343,7 +347,6 @@ pub(crate) fn restart_after(inner: &Arc<Inner>, container: &Arc<Container>, dela
             Err(failure) if failure.kind == ErrorKind::NotModified => {}
             Err(failure) => {
                 tracing::warn!(container = %container.id, error = failure.message, "cannot restart the container");
-                retry_while_unavailable(&inner, &container, &failure).await;
             }
             Ok(()) => {}
         }
@@ -372,7 +375,6 @@ pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) 
                 container = %container.id, error = failure.message,
                 "cannot start the container together with the daemon"
             );
-            retry_while_unavailable(&inner, &container, &failure).await;
         }
         container.boots.store(false, Ordering::Relaxed);
     });
@@ -381,28 +383,4 @@ pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) 
 fn is_wanted(container: &Container) -> bool {
     let record = container.record();
     lifecycle::wants_boot(&record.host_config.restart_policy, &record.state)
-}
-
-/// Repeats a start that failed because the cluster was unavailable, until the start succeeds, fails
-/// for another reason, or the restart policy no longer demands it.
-async fn retry_while_unavailable(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    failure: &Failure,
-) {
-    let mut unavailable = failure.kind == ErrorKind::Unavailable;
-    let mut delay = FIRST_RETRY_DELAY;
-    while unavailable && network::joins_cluster(inner, &container.record().clone()) {
-        tokio::select! {
-            () = inner.stopping.cancelled() => return,
-            () = tokio::time::sleep(delay) => {}
-        }
-        if !is_wanted(container) {
-            return;
-        }
-        delay = (delay * 2).min(LONGEST_RETRY_DELAY);
-        unavailable = start(inner, container, Starter::Boot)
-            .await
-            .is_err_and(|failure| failure.kind == ErrorKind::Unavailable);
-    }
 }

@@ -157,6 +157,7 @@ const TESTS: &[(&str, Test)] = tests![
     restore::half_made_containers_are_removed,
     restore::containers_that_were_away_keep_their_files,
     restore::policies_survive,
+    restore::a_policy_waits_for_an_address_that_comes_late,
     restore::a_second_engine_is_refused,
     restore::a_lost_shim_is_noticed,
     restore::a_shim_that_does_not_answer_is_waited_for,

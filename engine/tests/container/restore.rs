@@ -15,6 +15,7 @@ use futures::StreamExt;
 
 use super::checks::read_all;
 use super::harness::{Host, patience, request};
+use super::neighbour::ip;
 
 fn record_file(host: &Host, id: &str) -> PathBuf {
     let containers = host.options.data_root.join("containers");
@@ -270,6 +271,42 @@ pub(crate) async fn policies_survive(host: Host) -> Host {
     })
     .await;
 
+    host
+}
+
+pub(crate) async fn a_policy_waits_for_an_address_that_comes_late(host: Host) -> Host {
+    ip("address add 192.0.2.78/32 dev lo");
+    let mut ids = Vec::new();
+    for (policy, port) in [("always", "8078"), ("unless-stopped", "8079")] {
+        let wanted = serde_json::json!({
+            "NetworkMode": "bridge",
+            "RestartPolicy": {"Name": policy},
+            "PortBindings": {"80/tcp": [{"HostIp": "192.0.2.78", "HostPort": port}]},
+        });
+        let wanted = serde_json::from_value(wanted).unwrap();
+        let id = host.create("", &["sleep", "100"], wanted).await;
+        host.engine.containers().start(&id).await.unwrap();
+        ids.push(id);
+    }
+    host.engine.stop_containers(Some(Duration::ZERO)).await;
+    host.settle().await;
+    ip("address del 192.0.2.78/32 dev lo");
+
+    let host = host.reopen().await;
+    let containers = host.engine.containers();
+    for id in &ids {
+        host.until_status(id, "restarting").await;
+        let refused = containers.start(id).await.unwrap_err();
+        assert!(refused.message.contains("192.0.2.78"), "{refused}");
+        assert_eq!(host.status(id).await, "restarting");
+    }
+    let stopped = containers.stop(&ids[1], StopOptions::default());
+    stopped.await.unwrap();
+
+    ip("address add 192.0.2.78/32 dev lo");
+    host.until_status(&ids[0], "running").await;
+    assert_eq!(host.status(&ids[1]).await, "exited");
+    ip("address del 192.0.2.78/32 dev lo");
     host
 }
 

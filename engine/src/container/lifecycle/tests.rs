@@ -60,6 +60,7 @@ fn launch_failed_with(exit_code: i32) -> Input {
         error: "nope".to_owned(),
         at: Timestamp::from_seconds(5),
         may_retry: false,
+        is_counted: true,
     }
 }
 
@@ -84,6 +85,7 @@ fn the_policy_repeats_a_start_whose_failure_may_pass() {
             error: "nope".to_owned(),
             at: Timestamp::from_seconds(5),
             may_retry,
+            is_counted: true,
         };
         run(state, restart, failed)
     };
@@ -108,6 +110,26 @@ fn the_policy_repeats_a_start_whose_failure_may_pass() {
     ] {
         assert_eq!(state.phase, Phase::Exited);
     }
+}
+
+#[test]
+fn a_wait_for_the_cluster_uses_up_no_attempts() {
+    let failed = Input::LaunchFailed {
+        exit_code: START_FAILED,
+        error: "no manager".to_owned(),
+        at: Timestamp::from_seconds(5),
+        may_retry: true,
+        is_counted: false,
+    };
+    let mut state = State {
+        phase: Phase::Exited,
+        ..State::default()
+    };
+    for _ in 0..3 {
+        state = run(&state, &policy("on-failure", 1), failed.clone()).0;
+        assert_eq!((state.phase, state.restart_count), (Phase::Restarting, 0));
+    }
+    assert_eq!(state.restart_delay_ms, 400);
 }
 
 fn running(at: i64) -> State {
@@ -436,7 +458,8 @@ fn any_input() -> impl Strategy<Value = Input> {
             exit_code: 127,
             error: "e".to_owned(),
             at,
-            may_retry
+            may_retry,
+            is_counted: true
         }),
         Just(Input::Paused),
         Just(Input::Resumed),
