@@ -71,6 +71,7 @@ pub(crate) mod remove;
 mod restart;
 pub(crate) mod restore;
 mod security;
+mod sidecars;
 pub mod signal;
 mod socket_mounts;
 mod sockets;

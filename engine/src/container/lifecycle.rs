@@ -99,6 +99,10 @@ pub struct State {
     /// Whether the removal that has begun includes the anonymous volumes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removes_volumes: bool,
+    /// Whether the container starts again after its exit, whatever its policy says, because the
+    /// container whose network it shares has got a new one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rejoins_network: bool,
     /// Number of restarts by the restart policy since a user last started the container.
     pub restart_count: u64,
     /// Last delay before a restart, in milliseconds; 0 before the first restart.
@@ -136,6 +140,8 @@ pub enum Input {
     StopAsked,
     /// The operation that sent [`Input::StopAsked`] failed, and the container runs on.
     StopWithdrawn,
+    /// The container whose network this one shares has started again, in a new network namespace.
+    NetworkReplaced,
     /// The container's process exited.
     Ended {
         exit_code: i32,
@@ -336,18 +342,13 @@ pub fn step(
             next.stopped_by_user = false;
             Commands::from([Command::Persist])
         }
-        (Phase::Restarting, Input::StopAsked) => {
-            next.phase = Phase::Exited;
-            next.stopped_by_user = true;
-            next.restart_at = Timestamp::ZERO;
-            // After the last `die`, Compose saw that the container would restart. It waits for another one.
-            Commands::from([
-                Command::CancelRestart,
-                Command::Persist,
-                Command::AnnounceExit,
-                NOTIFY,
-            ])
+        (Phase::Running | Phase::Paused, Input::NetworkReplaced)
+            if !state.rejoins_network && !state.stopped_by_user && !context.auto_remove =>
+        {
+            next.rejoins_network = true;
+            Commands::from([Command::Persist])
         }
+        (Phase::Restarting, Input::StopAsked) => restart_cancelled(&mut next),
         (
             Phase::Running | Phase::Paused,
             Input::Ended {
@@ -382,6 +383,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     next.oom_killed = false;
     next.stopped_by_user = false;
     next.interrupted = false;
+    next.rejoins_network = false;
     next.error.clear();
     next.restart_at = Timestamp::ZERO;
 
@@ -389,6 +391,19 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
         next.restart_count = 0;
         next.restart_delay_ms = 0;
     }
+}
+
+fn restart_cancelled(next: &mut State) -> Commands {
+    next.phase = Phase::Exited;
+    next.stopped_by_user = true;
+    next.restart_at = Timestamp::ZERO;
+    // After the last `die`, Compose saw that the container would restart. It waits for another one.
+    Commands::from([
+        Command::CancelRestart,
+        Command::Persist,
+        Command::AnnounceExit,
+        NOTIFY,
+    ])
 }
 
 fn launch_failed(
@@ -428,7 +443,9 @@ fn plan_restart(
     at: Timestamp,
     ran: Duration,
 ) -> Option<Duration> {
-    if next.stopped_by_user || !wants_restart(policy, next.exit_code, next.restart_count) {
+    let is_wanted =
+        next.rejoins_network || wants_restart(policy, next.exit_code, next.restart_count);
+    if next.stopped_by_user || !is_wanted {
         return None;
     }
     let delay = next_delay(next.restart_delay_ms, ran);
@@ -472,6 +489,7 @@ fn ended(
 
     next.phase = Phase::Exited;
     next.restart_delay_ms = 0;
+    next.rejoins_network = false;
     if context.removes() {
         // Do not save the record, because the removal deletes it. If the daemon dies before the
         // removal, the next daemon reads the exit from the shim's folder.
@@ -503,6 +521,7 @@ fn plan_restart_after_exit(next: &mut State, context: Context<'_>) -> Option<Dur
     match context.period {
         Period::Opening | Period::Ending => None,
         Period::WaitingForCluster => plan_restart(next, context.restart, at, ran),
+        Period::Serving if next.rejoins_network => plan_restart(next, context.restart, at, ran),
         Period::Serving => plan_counted_restart(next, context.restart, at, ran),
     }
 }

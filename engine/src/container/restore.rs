@@ -21,7 +21,8 @@ use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
 use super::{
-    cgroup, create, end, files, image_mounts, launch, network, remove, signal, start, transition,
+    cgroup, create, end, files, image_mounts, launch, network, remove, sidecars, signal, start,
+    transition,
 };
 use crate::engine::Inner;
 use crate::health;
@@ -545,6 +546,9 @@ fn resume(inner: &Arc<Inner>) {
             }
             Phase::Exited if container.boots.load(Ordering::Relaxed) => {
                 start::start_with_daemon(inner, &container);
+            }
+            Phase::Running | Phase::Paused if state.rejoins_network => {
+                sidecars::restart(inner, Arc::clone(&container));
             }
             _ if was_to_be_removed => finish_removal(inner, &container, auto_remove),
             _ => {}

@@ -16,7 +16,7 @@ use tracing::Instrument;
 use super::instance::Container;
 use super::launch::{self, LaunchError};
 use super::lifecycle::{self, Input, Phase};
-use super::{dependencies, end, files, network, remove, streams, transition};
+use super::{dependencies, end, files, network, remove, sidecars, streams, transition};
 use crate::checkpoint;
 use crate::engine::Inner;
 use crate::health;
@@ -287,6 +287,7 @@ async fn started(
     // after this start has released the operation lock.
     end::watch(inner, container, shim.clone());
     health::begin(inner, container, at);
+    let left_behind = sidecars::mark(inner, container).await;
 
     let launched = Input::Launched {
         pid: shim.pid(),
@@ -298,6 +299,9 @@ async fn started(
         tracing::error!(container = %container.id, %refusal, "cannot record the start");
     }
     crate::oom::watch(inner, container);
+    for sidecar in left_behind {
+        sidecars::restart(inner, sidecar);
+    }
 }
 
 /// Removes everything that was created to run the container: processes, network, mounts and the

@@ -105,7 +105,8 @@ pub(crate) async fn stop_all(inner: &Arc<Inner>, at_most: Option<Duration>, is_f
     .await;
 }
 
-async fn stop_for_now(
+/// Stops a container without suspending its restart policy.
+pub(super) async fn stop_for_now(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     at_most: Option<Duration>,

@@ -417,30 +417,52 @@ pub(crate) async fn the_log_since_the_start_has_the_first_line(host: Host) -> Ho
     host
 }
 
-/// It would get the traffic of the next container with the same address.
-pub(crate) async fn a_sidecar_loses_the_network_with_its_owner(host: Host) -> Host {
+pub(crate) async fn sidecars_lose_and_regain_the_network_with_its_owner(host: Host) -> Host {
     let containers = host.engine.containers();
-    let on = |mode: &str| with(|host| mode.clone_into(&mut host.network_mode));
-    let owner = host.create("owner", &["sleep", "1000"], on("bridge")).await;
-    containers.start(&owner).await.unwrap();
-    let sidecar = on("container:owner");
-    let sidecar = host.create("", &["sleep", "1000"], sidecar).await;
-    containers.start(&sidecar).await.unwrap();
-    let settings = containers.inspect(&owner, false).await.unwrap();
-    let ping = format!("ping -c 1 -W 1 {}", settings.network_settings.gateway);
-    let reaches = async || {
-        host.exec(&sidecar, &ping)
+    let mut mode = "bridge".to_owned();
+    for name in ["owner", "near", "far"] {
+        let mut wanted = request(&["sleep", "1000"], with(|host| host.network_mode = mode));
+        wanted.config.stop_timeout = Some(0);
+        containers
+            .create(Some(name.to_owned()), wanted)
             .await
-            .contains("1 packets received")
-    };
-    host.until("the sidecar has a network", reaches).await;
+            .unwrap();
+        containers.start(name).await.unwrap();
+        mode = format!("container:{name}");
+    }
+    let gateway = host.inspect("owner").await.network_settings.gateway;
+    let ping = format!("ping -c 1 -W 1 {gateway}");
+    let reaches = async |name: &str| host.exec(name, &ping).await.contains("1 packets received");
+    host.until("the sidecar has a network", async || reaches("near").await)
+        .await;
+    let pid = async |name: &str| host.inspect(name).await.state.pid;
+    let before = [("near", pid("near").await), ("far", pid("far").await)];
 
-    let at_once = StopOptions {
-        timeout_s: Some(0),
-        ..StopOptions::default()
-    };
-    containers.restart(&owner, at_once).await.unwrap();
-    assert!(!reaches().await);
+    // The sidecar would get the traffic of the next container with the same address.
+    containers.kill("owner", None).await.unwrap();
+    host.settle().await;
+    assert!(!reaches("near").await);
+
+    containers.start("owner").await.unwrap();
+    for (name, old) in before {
+        host.until("the sidecar has restarted", async || {
+            ![0, old].contains(&pid(name).await)
+        })
+        .await;
+        host.until("the sidecar has a network again", async || {
+            reaches(name).await
+        })
+        .await;
+    }
+
+    // A sidecar has no network of its own, so its restart concerns no other container.
+    let far = pid("far").await;
+    containers
+        .restart("near", StopOptions::default())
+        .await
+        .unwrap();
+    assert!(reaches("far").await);
+    assert_eq!(pid("far").await, far);
     host
 }
 

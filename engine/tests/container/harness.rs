@@ -76,7 +76,7 @@ const TESTS: &[(&str, Test)] = tests![
     life::init_is_the_first_process,
     life::prune_takes_the_stopped,
     habits::others_are_known_by_id,
-    habits::a_sidecar_loses_the_network_with_its_owner,
+    habits::sidecars_lose_and_regain_the_network_with_its_owner,
     habits::a_sidecar_of_a_sidecar_shares_the_same_network,
     habits::the_log_since_the_start_has_the_first_line,
     habits::a_followed_log_ends_with_the_run,

@@ -150,6 +150,33 @@ fn end(code: i32, at: Timestamp) -> Input {
 }
 
 #[test]
+fn a_sidecar_starts_once_more_for_a_new_network() {
+    let never = policy("no", 0);
+    let exit = || end(0, Timestamp::from_seconds(30));
+    let (marked, _) = run(&running(10), &never, Input::NetworkReplaced);
+    let (waiting, commands) = run(&marked, &never, exit());
+    assert_eq!(
+        (waiting.phase, waiting.restart_count),
+        (Phase::Restarting, 0)
+    );
+    assert!(commands.contains(&Command::RestartAfter(FIRST_DELAY)));
+
+    let launched = Input::Launched {
+        pid: 8,
+        at: Timestamp::from_seconds(20),
+        by_user: false,
+    };
+    let (rejoined, _) = run(&waiting, &never, launched);
+    let (stopped, _) = run(&marked, &never, Input::StopAsked);
+    for state in [rejoined, stopped] {
+        assert_eq!(run(&state, &never, exit()).0.phase, Phase::Exited);
+    }
+
+    let once = with_auto_remove(&never);
+    assert!(step(&running(10), once, Input::NetworkReplaced).is_err());
+}
+
+#[test]
 fn plain_life() {
     let state = running(10);
     assert_eq!((state.phase, state.pid), (Phase::Running, 7));
@@ -465,6 +492,7 @@ fn any_input() -> impl Strategy<Value = Input> {
         Just(Input::Resumed),
         Just(Input::StopAsked),
         Just(Input::StopWithdrawn),
+        Just(Input::NetworkReplaced),
         (0i32..3, any::<bool>(), at).prop_map(|(exit_code, oom_killed, at)| Input::Ended {
             exit_code,
             oom_killed,
