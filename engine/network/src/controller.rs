@@ -150,15 +150,6 @@ impl NetworkController {
         Some(state.network(network).ok()?.inspect().driver)
     }
 
-    /// Returns whether containers may choose their addresses on a local network.
-    pub fn takes_fixed_addresses(&self, network: &str) -> bool {
-        let state = self.core.state.lock();
-        state.network(network).is_ok_and(|network| {
-            let mut subnets = network.layout().into_iter().flat_map(|layout| &layout.0);
-            !network.is_predefined() && subnets.any(|one| one.subnet_given)
-        })
-    }
-
     /// Checks that containers may choose the address `wanted` on a local network. Accepts every
     /// address on an unknown network.
     pub fn check_address(&self, network: &str, wanted: IpAddr) -> Result<(), Failure> {

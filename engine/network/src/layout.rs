@@ -78,6 +78,10 @@ pub(super) struct Layout(pub Vec<Subnet>);
 pub(super) struct AddressRequest<'a> {
     /// Fixed addresses, which [`Layout::check_choice`] has accepted.
     pub fixed: &'a [IpAddr],
+    /// Addresses that are selected first, unless they are used, spared or outside of the ranges.
+    pub former: &'a [IpAddr],
+    /// Addresses that are selected last but for `spared`.
+    pub former_of_others: &'a [IpAddr],
     /// Addresses that are selected only if no other one is free.
     pub spared: &'a [IpAddr],
     /// Whether the endpoint gets no IPv6 address.
@@ -155,11 +159,7 @@ impl Layout {
                     return Err(Failure::new(ErrorKind::PermissionDenied, message));
                 }
                 Some(addr) => *addr,
-                None => {
-                    let lowest = self.pick(version, &used)?;
-                    used.extend(request.spared.iter().filter(|addr| version.has(**addr)));
-                    self.pick(version, &used).unwrap_or(lowest)
-                }
+                None => self.choose(version, request, &mut used)?,
             };
             let subnet = self.of(version).find(|subnet| subnet.net.contains(&addr));
             addresses.extend(subnet.map(|subnet| EndpointAddress {
@@ -175,6 +175,29 @@ impl Layout {
             )));
         }
         Ok(addresses.into_iter().collect())
+    }
+
+    /// Selects an address that the request does not fix. Adds avoided addresses of this version to `used`.
+    fn choose(
+        &self,
+        version: IpVersion,
+        request: AddressRequest<'_>,
+        used: &mut BTreeSet<IpAddr>,
+    ) -> Result<IpAddr, Failure> {
+        for addr in request.former {
+            let fits = |subnet: &Subnet| subnet.range.contains(addr) && is_host(&subnet.net, *addr);
+            if self.of(version).any(fits) && !used.contains(addr) && !request.spared.contains(addr)
+            {
+                return Ok(*addr);
+            }
+        }
+
+        let mut best = self.pick(version, used)?;
+        for avoided in [request.spared, request.former_of_others] {
+            used.extend(avoided.iter().filter(|addr| version.has(**addr)));
+            best = self.pick(version, used).unwrap_or(best);
+        }
+        Ok(best)
     }
 
     /// Returns the lowest free address of the first subnet that has one.
@@ -246,6 +269,45 @@ mod tests {
                 .unwrap_err()
                 .contains("already in use")
         );
+    }
+
+    #[test]
+    fn former_addresses_return_if_they_are_free_and_fit() {
+        let both = layout(&["10.0.0.0/24", "fd00::/64"]);
+        let former = ips(&["10.9.0.7", "10.0.0.1", "10.0.0.255", "10.0.0.7", "fd00::7"]);
+        let request = AddressRequest {
+            former: &former,
+            former_of_others: &former,
+            ..AddressRequest::default()
+        };
+        assert_eq!(
+            assign(&both, request, &[]),
+            Ok(ips(&["10.0.0.7", "fd00::7"]))
+        );
+
+        let request = AddressRequest {
+            spared: &ips(&["fd00::7"]),
+            ..request
+        };
+        assert_eq!(
+            assign(&both, request, &["10.0.0.7"]),
+            Ok(ips(&["10.0.0.2", "fd00::2"]))
+        );
+    }
+
+    #[test]
+    fn a_full_network_gives_away_former_addresses_before_fixed_ones() {
+        let small = layout(&["10.0.0.0/29"]);
+        let request = AddressRequest {
+            spared: &ips(&["10.0.0.2"]),
+            former_of_others: &ips(&["10.0.0.3"]),
+            ..AddressRequest::default()
+        };
+        let mut used = vec!["10.0.0.5", "10.0.0.6"];
+        for expected in ["10.0.0.4", "10.0.0.3", "10.0.0.2"] {
+            assert_eq!(assign(&small, request, &used), Ok(ips(&[expected])));
+            used.push(expected);
+        }
     }
 
     #[test]

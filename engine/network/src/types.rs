@@ -131,8 +131,12 @@ pub struct SandboxOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EndpointOptions {
-    /// Requested addresses. An IP version without one gets the lowest free address.
+    /// Requested addresses. An IP version without one gets its former or the lowest free address.
     pub ips: Vec<IpAddr>,
+    /// Addresses that the container has had before.
+    pub former: Vec<IpAddr>,
+    /// Addresses that other containers have had before. They are selected last but for `spared`.
+    pub former_of_others: Vec<IpAddr>,
     /// Addresses that other containers will request when they start. They are selected only if no other
     /// address is free.
     pub spared: Vec<IpAddr>,

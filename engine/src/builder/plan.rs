@@ -63,6 +63,7 @@ pub(super) fn record(
         networks,
         asked_macs: Default::default(),
         places: Default::default(),
+        former_addresses: Default::default(),
         network_ids: Default::default(),
         link_ids: Default::default(),
         networks_before: None,

@@ -256,6 +256,7 @@ fn plan(
             .collect(),
         networks,
         places: Default::default(),
+        former_addresses: Default::default(),
         network_ids: Default::default(),
         link_ids,
         networks_before: None,
@@ -268,6 +269,7 @@ fn plan(
         health: Default::default(),
     };
     network::replace_ids(inner, &mut record);
+    record.former_addresses = network::former::of_same_replica(inner, &record);
     warnings.extend(network::port_warning(inner, &record));
 
     Ok((record, warnings))

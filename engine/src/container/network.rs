@@ -4,12 +4,12 @@
 mod assigned;
 mod attachment;
 mod connection;
+pub(crate) mod former;
 pub(crate) mod host;
 mod instance;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -451,9 +451,7 @@ pub(crate) async fn attach_one(
 ) -> Result<EndpointInfo, Failure> {
     let settings = record.networks.get(name).cloned().unwrap_or_default();
     let mut options = endpoint_options(record, name, &settings, publish)?;
-    if inner.networks.takes_fixed_addresses(name) {
-        options.spared = fixed_addresses(inner, name);
-    }
+    former::add_claims(inner, record, name, &mut options);
     inner.networks.attach(&record.id, name, options).await
 }
 
@@ -492,21 +490,6 @@ pub(crate) fn port_warning(inner: &Inner, record: &Record) -> Option<String> {
         "ports are not published through the macvlan network {name}: use the container's own address, or add \
          a bridge network with a higher gw-priority"
     ))
-}
-
-/// Returns the addresses that containers have been given on a network (`--ip`, `--ip6`), whether they run or not.
-fn fixed_addresses(inner: &Inner, network: &str) -> Vec<IpAddr> {
-    let of_one = |container: Arc<Container>| {
-        let record = container.record();
-        record.networks.get(network).map(endpoint::fixed_addresses)
-    };
-    inner
-        .containers
-        .all()
-        .into_iter()
-        .filter_map(of_one)
-        .flatten()
-        .collect()
 }
 
 fn overlay(
@@ -560,6 +543,7 @@ pub(crate) fn rename(inner: &Inner, container: &Container) {
 
 /// Removes the assigned addresses and ports from a container's record. The requested settings stay.
 pub(crate) fn forget(record: &mut Record) {
+    former::remember(record);
     record.ports.clear();
     for (name, settings) in &mut record.networks {
         let asked_mac = record.asked_macs.get(name).filter(|mac| !mac.is_empty());
@@ -577,14 +561,18 @@ pub(crate) fn forget(record: &mut Record) {
 }
 
 /// Waits until others can use the ports and the addresses in the cluster that an ended container had. Scripts
-/// start another server right after `docker stop`.
+/// start another server right after `docker stop`, and Compose starts a successor that wants the local addresses, too.
 pub(crate) async fn freed(inner: &Arc<Inner>, container: &Container) {
-    let has_ports = {
-        let record = container.record();
-        let mut bindings = record.host_config.port_bindings.iter().flatten();
-        bindings.next().is_some()
-    };
-    if has_ports {
+    let record = container.record().clone();
+    let has_ports = record
+        .host_config
+        .port_bindings
+        .iter()
+        .flatten()
+        .next()
+        .is_some();
+    let has_successor = !former::of_same_replica(inner, &record).is_empty();
+    if has_ports || has_successor {
         inner.teardowns.of(&container.id).await;
     }
     attachment::given_back(inner, container).await;
@@ -691,7 +679,7 @@ mod tests {
     }
 
     #[test]
-    fn requested_settings_survive_a_stop() {
+    fn requested_settings_and_former_addresses_survive_a_stop() {
         let mut subject = record(&"7".repeat(64), "c");
         let settings = EndpointSettings {
             aliases: Some(vec!["db".to_owned()]),
@@ -707,6 +695,9 @@ mod tests {
             .asked_macs
             .insert("wan".to_owned(), "02:42:ac:12:00:02".to_owned());
         forget(&mut subject);
+        forget(&mut subject);
+        let former = std::net::IpAddr::from([172, 18, 0, 2]);
+        assert_eq!(subject.former_addresses["lan"], [former]);
         let settings = &subject.networks["lan"];
         assert_eq!(
             (settings.ip_address.as_str(), settings.endpoint_id.as_str()),

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -64,6 +64,9 @@ pub struct Record {
     /// task receives its addresses from the manager.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub places: BTreeMap<String, ClusterEndpoint>,
+    /// Addresses of the last run, or of the container that this one replaces, by network name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_addresses: BTreeMap<String, Vec<IpAddr>>,
     /// Ids of the networks that the client has given by their ids, by network name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub network_ids: BTreeMap<String, String>,
@@ -349,6 +352,7 @@ pub(crate) mod tests {
             networks: BTreeMap::new(),
             asked_macs: BTreeMap::new(),
             places: BTreeMap::new(),
+            former_addresses: BTreeMap::new(),
             network_ids: Default::default(),
             link_ids: Default::default(),
             networks_before: None,

@@ -243,6 +243,12 @@ pub(crate) async fn links_lead_to_other_containers(host: Host) -> Host {
         )
         .await
         .unwrap();
+    let networks = host.engine.networks();
+    networks
+        .disconnect("bridge", "server", false)
+        .await
+        .unwrap();
+    networks.connect("bridge", "server", None).await.unwrap();
     let other = host.create("", &["sleep", "100"], on("bridge", &[])).await;
     host.settle().await;
     containers.start(&other).await.unwrap();
@@ -295,5 +301,67 @@ pub(crate) async fn links_lead_to_other_containers(host: Host) -> Host {
         .await;
     assert_eq!(code, 0, "{output}");
 
+    host
+}
+
+pub(crate) async fn containers_keep_their_addresses(host: Host) -> Host {
+    let create = async |host: &Host, name: &str, service: &str, one_off: &str| {
+        let on_bridge = host_config(|host| host.network_mode = "bridge".to_owned());
+        let mut wanted = request(&["sleep", "100"], on_bridge);
+        for (key, value) in [
+            ("project", "shop"),
+            ("service", service),
+            ("container-number", "1"),
+            ("oneoff", one_off),
+        ] {
+            let label = format!("com.docker.compose.{key}");
+            wanted.config.labels.insert(label, value.to_owned());
+        }
+        let containers = host.engine.containers();
+        containers
+            .create(Some(name.to_owned()), wanted)
+            .await
+            .unwrap();
+    };
+    let start = async |host: &Host, name: &str| {
+        host.engine.containers().start(name).await.unwrap();
+        host.inspect(name).await.network_settings.ip_address
+    };
+    let force = RemoveOptions {
+        force: true,
+        ..RemoveOptions::default()
+    };
+    create(&host, "site", "site", "False").await;
+    create(&host, "api", "api", "False").await;
+    let site = start(&host, "site").await;
+    let api = start(&host, "api").await;
+
+    // As Compose does, create the successor first.
+    create(&host, "new-api", "api", "False").await;
+    host.engine.containers().kill("site", None).await.unwrap();
+    host.engine.containers().remove("api", force).await.unwrap();
+    assert_eq!(start(&host, "new-api").await, api);
+
+    host.engine
+        .containers()
+        .kill("new-api", None)
+        .await
+        .unwrap();
+    host.settle().await;
+    let host = host.reopen().await;
+    create(&host, "job", "site", "True").await;
+    let job = start(&host, "job").await;
+    assert!(job != site && job != api, "{job}");
+    assert_eq!(start(&host, "new-api").await, api);
+    assert_eq!(start(&host, "site").await, site);
+
+    host.engine
+        .containers()
+        .remove("site", force)
+        .await
+        .unwrap();
+    host.settle().await;
+    create(&host, "other", "other", "False").await;
+    assert_eq!(start(&host, "other").await, site);
     host
 }

@@ -70,6 +70,7 @@ const TESTS: &[(&str, Test)] = tests![
     hooks::an_ordinary_start_finishes_before_a_kill,
     life::parallel_starts,
     connections::networks_connect,
+    connections::containers_keep_their_addresses,
     life::users_are_resolved,
     limits::descriptors_are_limited_as_the_daemon_began,
     life::a_failed_start_leaves_nothing,

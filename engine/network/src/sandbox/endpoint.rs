@@ -126,6 +126,8 @@ fn choose_addresses(
     let is_off = |(path, value): &(String, String)| path.ends_with("/disable_ipv6") && value == "1";
     let request = AddressRequest {
         fixed: &options.ips,
+        former: &options.former,
+        former_of_others: &options.former_of_others,
         spared: &options.spared,
         without_ipv6: record.options.without_ipv6
             || options.sysctls.iter().any(is_off)

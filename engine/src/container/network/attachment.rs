@@ -145,6 +145,10 @@ fn request(
     if !hostname.is_empty() && !options.aliases.contains(hostname) {
         options.aliases.push(hostname.clone());
     }
+    let own = record.places.get(name).map(|endpoint| endpoint.addr);
+    let inherited = super::former::addresses(record, name)
+        .into_iter()
+        .find_map(ip::v4);
     Ok(AttachmentSpec {
         network: overlay_id(record, name).unwrap_or(name).to_owned(),
         container_id: record.id.clone(),
@@ -152,7 +156,7 @@ fn request(
         aliases: options.aliases,
         addr: options.ips.iter().copied().find_map(ip::v4),
         ipv6_addr: options.ips.iter().copied().find_map(ip::v6),
-        last_addr: record.places.get(name).map(|endpoint| endpoint.addr),
+        last_addr: own.or(inherited),
     })
 }
 

@@ -201,6 +201,7 @@ pub(crate) async fn disconnect(
         let mut record = container.record();
         record.networks.remove(&found.name);
         record.asked_macs.remove(&found.name);
+        record.former_addresses.remove(&found.name);
     }
 
     if running {

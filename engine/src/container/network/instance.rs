@@ -26,7 +26,7 @@ pub(super) async fn attach(
         None => record.networks.get(name).cloned().unwrap_or_default(),
     };
     let mut options = endpoint_options(record, name, &settings, ports)?;
-    options.spared = super::fixed_addresses(inner, name);
+    super::former::add_claims(inner, record, name, &mut options);
 
     let attach = || {
         inner
