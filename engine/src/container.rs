@@ -64,6 +64,7 @@ pub mod merge;
 pub mod mounts;
 pub mod names;
 pub(crate) mod network;
+mod own_files;
 pub mod ports;
 pub mod record;
 pub mod registry;

@@ -27,7 +27,7 @@ mod template;
 mod tests;
 
 pub use container::{Container, services_of};
-pub use files::{InlineFile, inline_files};
+pub use files::{InlineFile, inline_files, own_files};
 pub use mounts::inherit_volumes;
 pub use plan::{Plan, Recreate, Step, plan};
 pub use readiness::Goal;

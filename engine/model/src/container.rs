@@ -444,6 +444,9 @@ pub struct CreateRequest {
     /// The first hexadecimal digits of the container's id; the others are random. Only the cluster's executor sets them.
     #[serde(skip)]
     pub id_prefix: String,
+    /// Secrets and configs of a plain container, from the member `Files`.
+    #[serde(skip)]
+    pub own_files: Vec<super::OwnFile>,
     /// Options that only the cluster's executor sets. API clients cannot set them.
     #[serde(skip)]
     pub internal: InternalOptions,

@@ -53,6 +53,9 @@ model! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub size_root_fs: Option<i64>,
         pub mounts: Vec<MountPoint>,
+        /// Paths of the create request's `Files`. Docker has no such field.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub files: Vec<String>,
         pub config: ContainerConfig,
         pub network_settings: NetworkSettings,
     }

@@ -33,6 +33,7 @@ pub mod internal;
 pub mod manifest;
 pub mod network;
 pub mod options;
+mod own_file;
 pub mod remap;
 pub mod rootfs;
 pub mod stats;
@@ -65,6 +66,7 @@ pub use manifest::{
     AttestationData, ImageData, ImageDataSize, ImageDescriptor, ImagePlatform, ManifestKind,
     ManifestSize, ManifestSummary,
 };
+pub use own_file::OwnFile;
 pub use stats::{
     BlkioEntry, BlkioStats, CpuStats, CpuUsage, MemoryStats, NetworkStats, PidsStats, Stats,
     ThrottlingData,

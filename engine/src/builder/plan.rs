@@ -71,6 +71,7 @@ pub(super) fn record(
         mounts: Vec::new(),
         internal: Default::default(),
         files: Vec::new(),
+        own_files: Vec::new(),
         state: State::default(),
         paused_for_commit: false,
         health: Default::default(),

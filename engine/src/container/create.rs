@@ -199,6 +199,7 @@ fn plan(
         mut host_config,
         networking_config,
         internal,
+        own_files,
         writable_below,
         ..
     } = request;
@@ -264,6 +265,7 @@ fn plan(
         mounts,
         internal,
         files: Vec::new(),
+        own_files,
         state: State::default(),
         paused_for_commit: false,
         health: Default::default(),
@@ -374,7 +376,8 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<(Arc<Container>, Vec<S
         })?;
 
     prepare_snapshots(inner, &record)?;
-    let warnings = make_volumes(inner, &mut record, &mut undo.volumes)?;
+    let mut warnings = make_volumes(inner, &mut record, &mut undo.volumes)?;
+    warnings.extend(super::own_files::check(inner, &record)?);
     let files = std::mem::take(&mut record.internal.files);
     record.files = files::write_secrets(
         &inner.files_folder(&record.id),

@@ -62,6 +62,11 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
             .iter()
             .map(super::record::MountRecord::point)
             .collect(),
+        files: record
+            .own_files
+            .iter()
+            .map(|file| file.path.clone())
+            .collect(),
         network_settings: network_settings(inner, &record),
         config: config(&record),
         host_config: HostConfig {

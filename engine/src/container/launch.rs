@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::instance::Container;
 use super::record::{MountKind, MountRecord, Record};
-use super::{cgroup, files, log_source, network, signal, spec_input};
+use super::{cgroup, files, log_source, network, own_files, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
@@ -196,6 +196,15 @@ pub(crate) fn prepare_disk(
         }
     }
 
+    add_secrets(inner, &record, &mut disk)?;
+    if let Some(home) = mounted_home(&disk) {
+        disk.user.home = home;
+    }
+    Ok(disk)
+}
+
+/// Adds the secrets and configs of a task, or those of a plain container. Blocks.
+fn add_secrets(inner: &Inner, record: &Record, disk: &mut Disk) -> Result<(), Failure> {
     let secrets = inner.files_folder(&record.id);
     for file in &record.files {
         let source = secrets.join(&file.name);
@@ -204,16 +213,17 @@ pub(crate) fn prepare_disk(
                 "the secret or config for {} was lost when this machine restarted, or deleted when \
                  its task ended",
                 file.target
-            ))
-            .into());
+            )));
         }
         disk.files.push((source, file.target.clone()));
     }
 
-    if let Some(home) = mounted_home(&disk) {
-        disk.user.home = home;
+    for file in own_files::place(inner, record)? {
+        disk.mounts
+            .retain(|mount| mount.record.destination != file.target);
+        disk.files.push((secrets.join(&file.name), file.target));
     }
-    Ok(disk)
+    Ok(())
 }
 
 /// Returns the user's home directory in a `passwd` file that comes from a mount, a secret or a config.

@@ -22,7 +22,9 @@ use shoal_proto::time::Timestamp;
 use super::lifecycle::State;
 use crate::health::HealthStatus;
 use shoal_image::Digest;
-use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint};
+use shoal_model::{
+    ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint, OwnFile,
+};
 
 pub(crate) const RECORD_FILE: &str = "config.json";
 /// Name that the record gets when the removal of the container begins.
@@ -87,6 +89,9 @@ pub struct Record {
     /// Secrets and configs, without their contents.
     #[serde(default)]
     pub files: Vec<PlacedFile>,
+    /// Secrets and configs of a plain container, which are placed anew for each start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_files: Vec<OwnFile>,
     /// State of the container and its process.
     pub state: State,
     /// Whether the pause is that of a commit. The next daemon ends such a pause.
@@ -360,6 +365,7 @@ pub(crate) mod tests {
             mounts: vec![MountRecord::new(MountKind::Bind, "/a", "/b")],
             internal: InternalOptions::default(),
             files: Vec::new(),
+            own_files: Vec::new(),
             state: State::default(),
             paused_for_commit: false,
             health: Default::default(),

@@ -61,6 +61,7 @@ const TESTS: &[(&str, Test)] = tests![
     mounts::mounts_are_there,
     mounts::a_policy_waits_for_a_volume_that_cannot_be_mounted,
     mounts::secrets_are_in_memory,
+    mounts::own_files_outlast_a_reboot,
     life::force_removes_the_running,
     mounts::images_are_mounted,
     connections::links_lead_to_other_containers,

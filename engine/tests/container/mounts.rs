@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use shoal_engine::container::{RemoveOptions, WaitCondition};
-use shoal_engine::model::{HostConfig, ImageOptions, InternalFile, InternalOptions, Mount};
+use shoal_engine::model::{
+    HostConfig, ImageOptions, InternalFile, InternalOptions, Mount, OwnFile,
+};
 use shoal_proto::error::ErrorKind;
 
 use super::harness::{Host, host_config, request};
@@ -153,6 +155,35 @@ pub(crate) async fn secrets_are_in_memory(host: Host) -> Host {
         (1, id.as_str(), Some(0))
     );
 
+    host
+}
+
+pub(crate) async fn own_files_outlast_a_reboot(host: Host) -> Host {
+    let options = host_config(|host| host.readonly_rootfs = true);
+    let mut wanted = request(&["cat", "/run/secrets/key"], options);
+    wanted.config.user = "ann".to_owned();
+    wanted.own_files = vec![OwnFile {
+        path: "/run/secrets/key".to_owned(),
+        uid: 1000,
+        gid: 0,
+        mode: 0o400,
+        content: Some("sesame\n".to_owned()),
+    }];
+    let id = host
+        .engine
+        .containers()
+        .create(None, wanted)
+        .await
+        .unwrap()
+        .id;
+
+    let memory = host.options.exec_root.join("files").join(&id);
+    rustix::mount::unmount(&memory, rustix::mount::UnmountFlags::DETACH).unwrap();
+    std::fs::remove_dir(&memory).unwrap();
+    let host = host.reopen().await;
+    host.engine.containers().start(&id).await.unwrap();
+    host.until_status(&id, "exited").await;
+    assert_eq!(host.output(&id).await, "sesame\n");
     host
 }
 

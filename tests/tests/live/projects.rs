@@ -3,6 +3,7 @@
 mod foreground;
 mod volumes;
 
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
@@ -142,6 +143,47 @@ fn up_follows_the_dependencies_and_replaces_only_changed_containers() -> anyhow:
     ensure!(down.ok()? == "goodbye");
     host.has("")?;
     ensure!(!host.shoal("network ls")?.contains("app_default"));
+    host.lab.down()
+}
+
+const SECRETS: &str = "
+services:
+  web:
+    <<: *idle
+    user: '1005'
+    read_only: true
+    secrets: [{source: key, uid: '1005', mode: 0400}, token]
+    configs: [site]
+  tool: {<<: *idle, secrets: [token]}
+secrets: {key: {file: key}, token: {environment: TOKEN}}
+configs: {site: {content: page}}";
+
+#[test]
+fn secrets_have_their_owner_and_stay_out_of_images() -> anyhow::Result<()> {
+    let host = Host::up("project-secrets")?;
+    let key = host.folder.path().join("key");
+    std::fs::write(&key, "first,")?;
+    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))?;
+    std::fs::write(host.folder.path().join(".env"), "TOKEN=sesame,")?;
+    host.write(SECRETS)?;
+    let said = host.compose("up -d")?;
+    ensure!(!said.contains("WARNING"), "{said}");
+
+    let read = "exec app-web-1 cat /run/secrets/key /run/secrets/token /site";
+    ensure!(host.shoal(read)? == "first,sesame,page");
+    let access = host.shoal("exec app-web-1 busybox stat -c %u:%a /run/secrets/key")?;
+    ensure!(access == "1005:400", "{access}");
+    let source = key.metadata()?;
+    ensure!(source.uid() != 1005 && source.mode() & 0o777 == 0o600);
+
+    std::fs::write(&key, "second,")?;
+    host.compose("restart web")?;
+    ensure!(host.shoal(read)? == "second,sesame,page");
+
+    ensure!(!host.inspect("tool-1")?.to_string().contains("sesame"));
+    host.shoal("commit app-tool-1 copy")?;
+    let found = host.shoal("run --rm copy busybox find /run -type f -size +0")?;
+    ensure!(found.is_empty(), "{found}");
     host.lab.down()
 }
 

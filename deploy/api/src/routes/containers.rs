@@ -8,7 +8,7 @@ use serde_json::Value;
 use shoal_engine::container::{ListOptions, RemoveOptions, StopOptions};
 use shoal_engine::model::go_json::Tree;
 use shoal_engine::model::{
-    ContainerConfig, CreateRequest, HostConfig, NetworkingConfig, UpdateRequest,
+    ContainerConfig, CreateRequest, HostConfig, NetworkingConfig, OwnFile, UpdateRequest,
 };
 use shoal_engine::stats::Cgroups;
 use shoal_operations::policy;
@@ -52,6 +52,7 @@ fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
     let mut body = body.into();
     let host_config = body.take("HostConfig");
     let networking_config = body.take("NetworkingConfig");
+    let own_files = decode_value::<Option<Vec<OwnFile>>>(body.take("Files"))?.unwrap_or_default();
     let runtime = decode_value(body.take("Runtime"))?;
     let mut host_config = decode_value::<Option<HostConfig>>(host_config)?.unwrap_or_default();
     // docker-py sends `Runtime` beside `HostConfig` instead of inside it. dockerd ignores this
@@ -79,6 +80,7 @@ fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
         host_config,
         networking_config: decode_value::<Option<NetworkingConfig>>(networking_config)?
             .unwrap_or_default(),
+        own_files,
         ..CreateRequest::default()
     })
 }

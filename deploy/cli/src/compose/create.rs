@@ -4,11 +4,13 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use shoal_compose::Project;
-use shoal_compose::machine::{InlineFile, Template, inline_files};
+use shoal_compose::machine::{InlineFile, Template, inline_files, own_files};
 
 use super::Compose;
 use crate::container::body::{restart_policy, security_option};
+use crate::container::inspect;
 use crate::look::{Look as _, set, set_list};
+use crate::output;
 use crate::parse::port;
 
 /// Returns the template of a service, with the keys that have the syntax of flags of `run`.
@@ -56,6 +58,10 @@ pub(super) async fn container(
 ) -> anyhow::Result<String> {
     let context = compose.context;
     context.add_proxies(&mut body);
+    let files = own_files(project, service)?;
+    if !files.is_empty() {
+        body["Files"] = files.into();
+    }
     let platform = crate::host::platform(project.service(service)?.platform.as_deref());
     let request = context
         .client
@@ -78,14 +84,25 @@ pub(super) async fn container(
     Ok(id.to_owned())
 }
 
-/// Copies the secrets and configs that have no file on the host into a container.
+/// Copies the secrets and configs into a container that have no file on the host, unless the daemon mounts them.
 pub(super) async fn copy_files(
     compose: &Compose<'_>,
     project: &Project,
     service: &str,
     id: &str,
 ) -> anyhow::Result<()> {
+    let is_ignored = !own_files(project, service)?.is_empty() && lacks_files(compose, id).await?;
+    if is_ignored {
+        output::note(format!(
+            "WARNING: only a daemon of Shoal 0.4 or later mounts the secrets and configs of {service} \
+             from memory: files keep their owner and mode, and other content is copied into the container"
+        ));
+    }
+
     for file in inline_files(project, service)? {
+        if file.is_mounted && !is_ignored {
+            continue;
+        }
         let _permit = compose.permits.acquire().await?;
         let request = compose
             .context
@@ -99,6 +116,13 @@ pub(super) async fn copy_files(
         result.with_context(|| format!("cannot copy {} into {service}", file.path))?;
     }
     Ok(())
+}
+
+/// Returns whether the daemon has ignored the member `Files`, as dockerd and earlier releases do.
+async fn lacks_files(compose: &Compose<'_>, id: &str) -> anyhow::Result<bool> {
+    let _permit = compose.permits.acquire().await?;
+    let container = Box::pin(inspect(compose.context, id)).await?;
+    Ok(container.items("Files").is_empty())
 }
 
 fn archive(file: &InlineFile) -> std::io::Result<Bytes> {

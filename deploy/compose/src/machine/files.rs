@@ -1,4 +1,9 @@
-//! Secrets and configs. A `file` is mounted, and other content is copied into the container.
+//! Secrets and configs.
+//!
+//! - A `file` is a bind mount. With `uid`, `gid` or `mode`, the daemon mounts a copy in its place.
+//! - The daemon mounts other secrets from memory, which keeps them out of images.
+//! - Other configs are copied into the container, where programs may change them. With a read-only
+//!   root, the daemon mounts them, too.
 
 use serde_json::{Value, json};
 
@@ -6,7 +11,7 @@ use crate::Project;
 use crate::diagnostic::{Diagnostic, Result};
 use crate::model::{FileObject, FileReference};
 
-/// A file that is copied into a container before its first start.
+/// A secret or config that has no file on the host.
 #[derive(Clone, PartialEq, Eq)]
 pub struct InlineFile {
     /// The absolute path in the container.
@@ -15,6 +20,8 @@ pub struct InlineFile {
     /// The ids of the user and the group.
     pub owner: (u32, u32),
     pub mode: u32,
+    /// Whether [`own_files`] has the file. Otherwise it is copied into the container before its first start.
+    pub is_mounted: bool,
 }
 
 /// The use of a secret or a config by a service.
@@ -34,6 +41,40 @@ pub fn inline_files(project: &Project, service: &str) -> Result<Vec<InlineFile>>
     inline.map(Usage::inline).collect()
 }
 
+/// Returns the member `Files` of the request for a container.
+pub fn own_files(project: &Project, service: &str) -> Result<Vec<Value>> {
+    let mut files = copies(project, service)?;
+    for file in inline_files(project, service)? {
+        if file.is_mounted {
+            let mut entry = entry(&file.path, file.owner, file.mode);
+            entry["Content"] = file.content.into();
+            files.push(entry);
+        }
+    }
+    Ok(files)
+}
+
+/// Returns the entries of `Files` that give bind mounts another owner or mode.
+pub(super) fn copies(project: &Project, service: &str) -> Result<Vec<Value>> {
+    let mut entries = Vec::new();
+    for usage in usages(project, service)? {
+        let reference = usage.reference;
+        let has_options =
+            reference.uid.is_some() || reference.gid.is_some() || reference.mode.is_some();
+        if usage.object.file.is_some()
+            && has_options
+            && let Some(owner) = usage.owner()
+        {
+            entries.push(entry(&usage.path(), owner, usage.mode()));
+        }
+    }
+    Ok(entries)
+}
+
+fn entry(path: &str, (user, group): (u32, u32), mode: u32) -> Value {
+    json!({"Path": path, "UID": user, "GID": group, "Mode": mode})
+}
+
 /// Returns the mounts for the secrets and configs of a service that have `file`.
 pub(super) fn mounts(
     project: &Project,
@@ -45,11 +86,10 @@ pub(super) fn mounts(
         let Some(file) = &usage.object.file else {
             continue;
         };
-        let reference = usage.reference;
-        if reference.uid.is_some() || reference.gid.is_some() || reference.mode.is_some() {
-            warnings.push(usage.diagnostic(
-                "uid, gid and mode have no effect on one machine: the file is mounted as it is",
-            ));
+        if usage.owner().is_none() {
+            warnings.push(
+                usage.diagnostic("uid and gid must be numbers: the file is mounted as it is"),
+            );
         }
         mounts.push(json!({
             "Type": "bind",
@@ -101,12 +141,6 @@ impl Usage<'_> {
     }
 
     fn inline(&self) -> Result<InlineFile> {
-        if self.project.service(self.service)?.read_only {
-            return Err(
-                self.diagnostic("cannot be copied into a read_only container: use \"file\"")
-            );
-        }
-
         let content = match &self.object.environment {
             Some(name) => {
                 let unset = || self.diagnostic(&format!("the variable {name} is not set"));
@@ -117,19 +151,27 @@ impl Usage<'_> {
                 self.object.content.as_ref().ok_or_else(absent)?
             }
         };
-        let user = self.id(self.reference.uid.as_deref())?;
-        let group = self.id(self.reference.gid.as_deref())?;
+        let invalid = || self.diagnostic("uid and gid must be numbers");
 
         Ok(InlineFile {
             path: self.path(),
             content: content.clone(),
-            owner: (user, group),
-            mode: self.reference.mode.unwrap_or(0o444),
+            owner: self.owner().ok_or_else(invalid)?,
+            mode: self.mode(),
+            is_mounted: self.section == "secrets" || self.project.service(self.service)?.read_only,
         })
     }
 
-    fn id(&self, text: Option<&str>) -> Result<u32> {
-        let id = text.map_or(Ok(0), str::parse);
-        id.map_err(|_| self.diagnostic("uid and gid must be numbers"))
+    /// Returns the ids of the user and the group; `None` if one of them is not a number.
+    fn owner(&self) -> Option<(u32, u32)> {
+        let id = |text: Option<&str>| text.unwrap_or("0").parse::<u32>().ok();
+        Some((
+            id(self.reference.uid.as_deref())?,
+            id(self.reference.gid.as_deref())?,
+        ))
+    }
+
+    fn mode(&self) -> u32 {
+        self.reference.mode.unwrap_or(0o444)
     }
 }

@@ -115,6 +115,7 @@ impl<'a> Template<'a> {
         for file in files::inline_files(self.project, self.name)? {
             inputs.push(json!([file.path, file.content, file.owner, file.mode]));
         }
+        inputs.extend(files::copies(self.project, self.name)?);
         inputs.push(json!([self.service.container_name, self.service.platform]));
 
         // The hash does not cover these labels, so another override file or dependency alone

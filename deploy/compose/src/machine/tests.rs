@@ -101,7 +101,6 @@ fn a_service_becomes_a_request() {
 fn impossible_services_are_refused_with_a_position() {
     for (keys, expected) in [
         ("secrets: [token]", "TOKEN is not set"),
-        ("configs: [one], read_only: true", "read_only"),
         ("configs: [{source: one, uid: me}]", "must be numbers"),
         ("volumes: [{type: npipe, source: a, target: /a}]", "types"),
     ] {
@@ -109,6 +108,29 @@ fn impossible_services_are_refused_with_a_position() {
         assert!(error.message.contains(expected), "{error}");
         assert!(error.position.is_some(), "{error}");
     }
+}
+
+#[test]
+fn the_daemon_mounts_the_files_that_a_bind_or_a_copy_cannot_provide() {
+    let files = |keys: &str| {
+        let mut project = project(keys);
+        project
+            .environment
+            .insert("TOKEN".to_owned(), "sesame".to_owned());
+        Value::from(own_files(&project, "web").unwrap())
+    };
+    assert_eq!(files("configs: [disk, one]"), json!([]));
+    assert_eq!(files("configs: [{source: disk, uid: me}]"), json!([]));
+    assert_eq!(
+        files("configs: [{source: disk, uid: '7'}]"),
+        json!([{"Path": "/disk", "UID": 7, "GID": 0, "Mode": 0o444}])
+    );
+    assert_eq!(files("secrets: [token]")[0]["Content"], "sesame");
+    assert_eq!(files("configs: [one], read_only: true")[0]["Content"], "a");
+
+    let [before, after] =
+        ["7", "8"].map(|id| project(&format!("configs: [{{source: disk, gid: '{id}'}}]")));
+    assert!(!web(&after).matches(&running(&web(&before), 1)));
 }
 
 #[test]
