@@ -146,6 +146,11 @@ pub(crate) fn stop_in_order(draft: &mut Draft<'_>) -> BTreeSet<ServiceId> {
 
 /// Tasks on lost nodes do not count, because they would keep the service running until these nodes return.
 fn awaits_dependents(store: &Store, service: &Service) -> bool {
+    // A new service of the same name must not share it in DNS.
+    if store.service_by_name(&service.spec.name).is_some() {
+        return false;
+    }
+
     let ids = service.stops_after.iter();
     ids.filter_map(|id| store.service(*id)).any(|dependent| {
         let mut tasks = store.tasks_of_service(dependent.id);

@@ -155,8 +155,12 @@ impl Converter<'_> {
                 let name = format!("{}/{}", one.published_port, one.protocol);
                 match address(port, default_address) {
                     Some(address) if one.published_port == 0 => {
+                        let origin = match port.host_ip {
+                            Some(_) => "",
+                            None => ", its network's host_binding_ipv4,",
+                        };
                         return Err(refusal(format!(
-                            "in a stack, a port on {address} needs a published number"
+                            "in a stack, a port on {address}{origin} needs a published number"
                         )));
                     }
                     Some(address) => scopes.insert((name, address)),

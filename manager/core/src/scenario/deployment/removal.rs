@@ -103,6 +103,16 @@ fn a_service_that_was_removed_before_is_awaited_unless_its_node_is_lost() {
 }
 
 #[test]
+fn a_service_stops_at_once_when_a_new_one_takes_its_name() {
+    let mut shop = with_proxy();
+    remove(&mut shop);
+    shop.world.create(replicated("app", 0));
+    shop.world.settle();
+    assert_eq!(running(&shop, true), ["app", "proxy"]);
+    assert!(!resolves(&shop, "app"));
+}
+
+#[test]
 fn at_level_3_all_services_stop_at_once() {
     let mut shop = Shop::new();
     let fates = std::mem::take(&mut shop.world.fates);
