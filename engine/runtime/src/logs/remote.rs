@@ -273,7 +273,12 @@ impl Remote {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.may_block() && self.queue.counted_bytes() >= WAIT_BYTES
+        // The container must not stand still while a service takes the lines of an outage.
+        let limit = match self.has_backlog && self.has_worked {
+            true => self.outage.max_memory_bytes.unwrap_or(OUTAGE_BYTES),
+            false => WAIT_BYTES,
+        };
+        self.may_block() && self.queue.counted_bytes() >= limit
     }
 
     /// Returns the socket if [`Self::send`] must be called when it takes data.

@@ -264,6 +264,7 @@ fn an_outage_keeps_megabytes_in_order_and_counts_the_rest() {
     while let Some(fd) = remote.wanting_write() {
         assert!(wait_writable(Some(fd), Duration::from_secs(30)).unwrap());
         remote.send(Timestamp::ZERO).unwrap();
+        assert!(!remote.is_full(), "the container waits for the backlog");
     }
     drop(remote);
     let text = reader.join().unwrap().unwrap();
