@@ -6,14 +6,20 @@
 //! clients fail, and no restart would clear them any more.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::time::Timestamp;
 
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
+use super::network::former::is_one_off;
 use super::network::{self, Mode};
 use super::{stop, transition};
 use crate::engine::Inner;
+
+/// `compose restart` restarts the sidecars itself, right after their owner. Many programs take a second stop signal as
+/// the order to quit without saving.
+const CLIENTS_TURN: Duration = Duration::from_secs(1);
 
 /// Records which containers are left in the former network of `owner`, and returns them. Has to
 /// precede the record of the owner's start, because a sidecar can join the new network from then on.
@@ -28,11 +34,11 @@ pub(super) async fn mark(inner: &Arc<Inner>, owner: &Container) -> Vec<Arc<Conta
 
     let mut marked = Vec::new();
     for other in inner.containers.all() {
-        let shares = other
-            .record()
-            .host_config
-            .network_mode
-            .starts_with("container:");
+        let shares = {
+            let record = other.record();
+            // A command of `compose run` would begin again.
+            record.host_config.network_mode.starts_with("container:") && !is_one_off(&record)
+        };
         if !shares || network::owner(inner, &other).id != owner.id {
             continue;
         }
@@ -54,13 +60,15 @@ pub(super) fn restart(inner: &Arc<Inner>, sidecar: Arc<Container>) {
 }
 
 async fn end_run(inner: Arc<Inner>, sidecar: Arc<Container>) {
+    tokio::time::sleep(CLIENTS_TURN).await;
+
     // A stop would thaw a container that a user has paused.
     let mut progress = sidecar.progress();
     let thawed = progress.wait_for(|now| now.phase != Phase::Paused);
     let _never_closed = thawed.await.is_ok();
 
     let state = sidecar.record().state.clone();
-    if !state.rejoins_network || !state.phase.has_process() {
+    if !state.rejoins_network || state.stopped_by_user || !state.phase.has_process() {
         return;
     }
 

@@ -146,6 +146,19 @@ fn up_follows_the_dependencies_and_replaces_only_changed_containers() -> anyhow:
     host.lab.down()
 }
 
+#[test]
+fn a_sidecar_follows_the_replacement_of_its_networks_owner_alone() -> anyhow::Result<()> {
+    let host = Host::up("project-sidecar")?;
+    host.write("services: {vpn: {<<: *idle}, job: {<<: *idle, network_mode: 'service:vpn'}}")?;
+    host.compose("up -d")?;
+    host.compose("up -d --force-recreate vpn")?;
+
+    host.has("job-1:running vpn-1:running")?;
+    let links = host.shoal("exec app-job-1 busybox ls /sys/class/net")?;
+    ensure!(links.contains("eth0"), "{links}");
+    host.lab.down()
+}
+
 const SECRETS: &str = "
 services:
   web:

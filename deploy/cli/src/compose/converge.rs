@@ -249,7 +249,36 @@ impl Convergence<'_> {
         start::all(self.compose, services, &containers, flags)
             .boxed_local()
             .await?;
+        self.replace_sidecars(&containers).await?;
         Ok(containers)
+    }
+
+    /// Replaces the running containers that have lost their network with a replaced one, although the command has not
+    /// selected their services.
+    async fn replace_sidecars(&self, containers: &[Container]) -> anyhow::Result<()> {
+        let mut services = Vec::new();
+        for (name, service) in &self.project.services {
+            let mode = service.network_mode.as_deref();
+            let owner = mode.and_then(|mode| mode.strip_prefix("service:"));
+            let mut replicas = replicas_of(containers, name).into_iter();
+            if !self.selected.services.contains_key(name)
+                && owner.is_some_and(|owner| self.was_replaced(owner, containers))
+                && replicas.any(Container::is_running)
+            {
+                services.push(name.clone());
+            }
+        }
+        if services.is_empty() {
+            return Ok(());
+        }
+
+        let options = Options {
+            services,
+            no_deps: true,
+            timeout: self.options.timeout,
+            ..Options::default()
+        };
+        up(self.compose, self.project, &options).boxed_local().await
     }
 
     /// Stops the containers that depend on a replaced service with `restart: true`, so that they

@@ -66,12 +66,17 @@ pub(super) fn add_claims(
     }
 }
 
+/// Returns whether `compose run` has created the container.
+pub(crate) fn is_one_off(record: &Record) -> bool {
+    let label = record.config.labels.get(ONE_OFF_LABEL);
+    label.is_some_and(|value| value == "True")
+}
+
 /// Returns the values of [`REPLICA_LABELS`]; `None` if the container is no replica of a Compose service.
 fn replica(record: &Record) -> Option<[&String; 3]> {
     let labels = &record.config.labels;
     let [project, service, number] = REPLICA_LABELS.map(|name| labels.get(name));
-    let is_replica = labels.get(ONE_OFF_LABEL)? == "False";
-    is_replica.then_some([project?, service?, number?])
+    (!is_one_off(record)).then_some([project?, service?, number?])
 }
 
 /// Returns the addresses of the other containers that stand for the same replica, by network. The caller must not hold
