@@ -69,7 +69,9 @@ impl Advisory {
 
     /// Returns whether no package can match the record, although it is not withdrawn.
     pub(crate) fn matches_nothing(&self) -> bool {
-        let is_empty = |one: &Affected| one.versions.is_empty(one.scope.ecosystem);
+        let is_empty = |one: &Affected| {
+            one.package.trim() != one.package || one.versions.is_empty(one.scope.ecosystem)
+        };
         !self.is_withdrawn() && self.affected.iter().all(is_empty)
     }
 

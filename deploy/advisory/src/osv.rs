@@ -1,8 +1,8 @@
 //! Reads a record of the OSV schema (<https://ossf.github.io/osv-schema/>). Any optional member may be `null`.
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use shoal_proto::time::{InvalidTimestamp, Timestamp};
 use shoal_proto::vulnerability::Severity;
 
@@ -63,20 +63,14 @@ struct Specific {
     ubuntu_priority: Value,
 }
 
-/// The members that tell which packages an invalid record is about.
-#[derive(Deserialize)]
+/// The members that identify an invalid record.
+#[derive(Default, Deserialize)]
 struct Outline {
     id: String,
     #[serde(default)]
     modified: Value,
     #[serde(default)]
     withdrawn: Value,
-    affected: Option<Vec<Box<RawValue>>>,
-}
-
-#[derive(Deserialize)]
-struct EntryOutline {
-    package: Package,
 }
 
 /// Keeps only the packages of supported ecosystems.
@@ -107,11 +101,19 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
 /// Returns a record that gives each package of an invalid one a gap; `None` if not even the id is readable.
 pub(crate) fn stand_in(bytes: &[u8], now: Timestamp) -> Option<Advisory> {
     let text = String::from_utf8_lossy(bytes);
-    let outline: Outline = serde_json::from_str(text.trim_start_matches('\u{feff}')).ok()?;
+    let outline = match serde_json::from_str(text.trim_start_matches('\u{feff}')) {
+        Ok(outline) => outline,
+        Err(_) => Outline {
+            id: members(&text, "\"id\"").next()?,
+            ..Outline::default()
+        },
+    };
     check_name(&outline.id).ok()?;
 
-    let entries = outline.affected.iter().flatten();
-    let mut affected = Vec::from_iter(entries.filter_map(|entry| unknown_versions(entry.get())));
+    let mut seen = std::collections::BTreeSet::new();
+    let packages = members::<Package>(&text, "\"package\"")
+        .filter(|one| seen.insert((one.ecosystem.clone(), one.name.clone())));
+    let mut affected = Vec::from_iter(packages.filter_map(|one| unknown_versions(&one)));
     let modified = outline.modified.as_str().unwrap_or_default();
     let head = Head {
         id: outline.id,
@@ -130,8 +132,18 @@ pub(crate) fn stand_in(bytes: &[u8], now: Timestamp) -> Option<Advisory> {
     Some(Advisory { head, affected })
 }
 
-fn unknown_versions(entry: &str) -> Option<Affected> {
-    let package = serde_json::from_str::<EntryOutline>(entry).ok()?.package;
+/// Returns the short values that follow a quoted key anywhere in a text, whose structure may be wrong or cut off.
+fn members<T: DeserializeOwned>(text: &str, key: &str) -> impl Iterator<Item = T> {
+    const LONGEST_BYTES: usize = 4096;
+
+    text.split(key).skip(1).filter_map(|rest| {
+        let value = rest.trim_start().strip_prefix(':')?.as_bytes();
+        let value = &value[..value.len().min(LONGEST_BYTES)];
+        T::deserialize(&mut serde_json::Deserializer::from_slice(value)).ok()
+    })
+}
+
+fn unknown_versions(package: &Package) -> Option<Affected> {
     let scope = Scope::of_record(&package.ecosystem)?;
     check_name(&package.ecosystem).ok()?;
     check_name(&package.name).ok()?;

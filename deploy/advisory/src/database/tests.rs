@@ -121,6 +121,22 @@ fn a_zip_file_of_a_user_may_have_invalid_records_whose_gaps_reach_other_database
 }
 
 #[test]
+fn a_record_that_is_cut_off_or_misshapen_gives_its_packages_a_gap() {
+    let cut = r#"{"id": "A", "affected": [{"package": {"ecosystem": "npm", "name": "kelp"}, "ran"#;
+    let misshapen = record("B", "npm kelp", json!({"affected": entry("npm kelp")}));
+    let database = database(&[]);
+    download(&database, &[cut.to_owned(), misshapen.to_string()]);
+
+    let npm = Scope::of_language(Ecosystem::Npm);
+    let about = database.snapshot().unwrap().about(&npm, "kelp").unwrap();
+    let unknown = crate::range::Versions::unknown();
+    assert_eq!(
+        about.iter().filter(|one| one.1.versions == unknown).count(),
+        2
+    );
+}
+
+#[test]
 fn records_that_can_match_nothing_are_named() {
     let mut commits = entry("npm kelp 0a1b2c");
     commits["ranges"][0]["type"] = json!("GIT");
