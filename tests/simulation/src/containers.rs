@@ -34,6 +34,8 @@ use volume_disk::SimulatedVolumes;
 const KILLED: i32 = 137;
 /// Exit code of a container that ended after the stop signal.
 const STOPPED: i32 = 143;
+/// A program that began to listen minutes after its start would cause a write in a cluster that has to rest.
+const LATEST_LISTENING: Duration = Duration::from_secs(20);
 
 /// The behaviour of the containers of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +72,8 @@ impl Fate {
 struct Container {
     task: Arc<Task>,
     started: bool,
+    /// Time from which the program listens at the latest.
+    listens_by: Duration,
     /// Time and code of the exit. The time may lie in the future.
     exit: Option<(Duration, i32)>,
 }
@@ -285,6 +289,7 @@ impl Controller for Simulated {
         let container = containers.entry(self.task.id).or_insert_with(|| Container {
             task: Arc::clone(&self.task),
             started: false,
+            listens_by: Duration::MAX,
             exit: None,
         });
         Ok(container.status(None))
@@ -302,6 +307,7 @@ impl Controller for Simulated {
             self.engine.containers.volumes().mount(&self.task)?;
             self.engine.containers.volumes().write(&self.task);
             container.started = true;
+            container.listens_by = clock::elapsed() + LATEST_LISTENING;
             container.exit = match self.fate {
                 Fate::Fails => Some((clock::elapsed() + life, 1)),
                 Fate::Completes => Some((clock::elapsed() + life, 0)),
@@ -313,8 +319,10 @@ impl Controller for Simulated {
     }
 
     async fn listens(&mut self) -> Option<bool> {
-        let is_running = self.container().is_some_and(|one| one.is_running());
-        Some(is_running && self.engine.random().random_bool(0.2))
+        let running = self.container().filter(|one| one.is_running());
+        Some(running.is_some_and(|one| {
+            self.engine.random().random_bool(0.2) || clock::elapsed() >= one.listens_by
+        }))
     }
 
     async fn wait(&mut self) -> Result<End, Failure> {

@@ -86,10 +86,26 @@ impl Volumes {
             let has_started = matches!(task.status.state, TaskState::Running | TaskState::Complete)
                 && before.is_some_and(|old| old.status.state < TaskState::Running);
             if has_started && (task.desired_state <= TaskState::Running || task.is_on_standby) {
-                self.data.insert(slot, node);
+                self.start(store, task, node);
             }
         }
         Ok(())
+    }
+
+    /// All slots of a job have one volume, so the others follow the first one that has left it.
+    fn start(&mut self, store: &Store, task: &Task, node: NodeId) {
+        let id = task.service_id;
+        self.data.insert((id, task.slot), node);
+
+        let is_shared = store.allows(Feature::Volumes)
+            && store
+                .service(id)
+                .is_some_and(|one| one.spec.mode.is_job() && one.spec.is_single());
+        if is_shared {
+            for (_, home) in self.data.range_mut((id, 0)..=(id, u64::MAX)) {
+                *home = node;
+            }
+        }
     }
 }
 

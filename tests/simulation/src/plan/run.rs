@@ -141,8 +141,12 @@ impl Run {
         sleep(REST).await;
         let after = version()?;
         if after != before {
+            let store = self.world.leader().and_then(|host| host.manager());
+            let store = store.map(|manager| manager.local());
+            let events = store.as_ref().and_then(|store| store.changes_since(before));
+            let first = events.and_then(|events| events.first()?.key());
             return Err(format!(
-                "does not rest: the store went from {before:?} to {after:?}"
+                "does not rest: the store went from {before} to {after}, first for {first:?}"
             ));
         }
         Ok(())
