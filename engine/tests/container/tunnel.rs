@@ -293,17 +293,18 @@ pub(crate) async fn the_fallback_talks_to_wireguard_go(host: Host) -> Host {
     let socket = PathBuf::from(format!("/var/run/wireguard/{name}.sock"));
     host.until("wireguard-go", async || socket.exists()).await;
     let (here, own, its) = (site.address(1), addr(11), addr(12));
-    // Under Debian unstable, AppArmor lets `wg` open no key outside of /etc/wireguard.
+    // Under Debian unstable, AppArmor keeps /usr/bin/wg from wireguard-go's socket. The profile
+    // is tied to that path, so the test runs a copy.
     let script = format!(
-        "cd {folder}; key=$(wg genkey)
-        echo $key | wg set {name} private-key /dev/stdin listen-port {DEFAULT_PORT} \
+        "cd {folder}; cp $(command -v wg) wg; key=$(./wg genkey)
+        echo $key | ./wg set {name} private-key /dev/stdin listen-port {DEFAULT_PORT} \
             peer $(base64 public) endpoint [{here}]:{DEFAULT_PORT} allowed-ips 100.64.0.1/32
         ip addr add 100.64.0.2/24 dev {name}; ip link set {name} mtu 1420 up
         ip link add eth0 address 02:42:0a:4d:00:0c mtu 1370 type vxlan id 7700 \
             remote 100.64.0.1 dstport 4789
         ip addr add {its}/24 dev eth0; ip link set eth0 up
         ip neighbour add {own} lladdr 02:42:0a:4d:00:0b dev eth0
-        echo $key | wg pubkey | base64 -d"
+        echo $key | ./wg pubkey | base64 -d"
     );
     site.keys
         .push((2, shell(&other, &script).try_into().unwrap()));
