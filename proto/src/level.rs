@@ -4,7 +4,7 @@
 /// The level of release 485eb5d. Files and messages without a number have this level.
 pub const FIRST_LEVEL: u32 = 1;
 /// The level of this release.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// Returns the release of a node that supports the levels up to `level`; `None` for a later release than this one.
 /// Nodes report no release, and a held level could not store one.
@@ -14,6 +14,7 @@ pub const fn release_of(level: u64) -> Option<&'static str> {
         2 => Some("0.2"),
         3 => Some("0.3"),
         4 => Some("0.4"),
+        5 => Some("0.5"),
         _ => None,
     }
 }
@@ -111,6 +112,14 @@ pub enum Feature {
     Problems,
     /// The removed services of a stack stop in the reverse order of their dependencies.
     StopOrder,
+    /// An update that waits for a node is a problem of its own kind.
+    BlockedUpdates,
+    /// An imported service keeps the tasks that had ended in Docker from starting.
+    EndedTasks,
+    /// Services store the retention of backups that an admin has set.
+    RetentionFloors,
+    /// The password of a backup target can change.
+    PasswordChanges,
 }
 
 impl Feature {
@@ -161,6 +170,10 @@ impl Feature {
             | Self::Routes
             | Self::Problems
             | Self::StopOrder => 4,
+            Self::BlockedUpdates
+            | Self::EndedTasks
+            | Self::RetentionFloors
+            | Self::PasswordChanges => 5,
         }
     }
 

@@ -43,7 +43,12 @@ fn shows(daemon: &Daemon<'_>, line: &str, expected: &str) -> anyhow::Result<()> 
 }
 
 fn get(host: &Host, path: &str) -> anyhow::Result<Value> {
-    let url = format!("http://localhost/v1.51{path}");
+    let version = if path.starts_with("/shoal/") {
+        ""
+    } else {
+        "/v1.51"
+    };
+    let url = format!("http://localhost{version}{path}");
     let answer = run(
         "curl",
         &["-fsS", "--unix-socket", &host.path("a.sock"), &url],
@@ -153,6 +158,31 @@ fn a_manager_of_the_third_release_keeps_its_journal_and_its_settings() -> anyhow
     }
     shows(&daemon, "stack history shop", "shop_prepare")?;
     shows(&daemon, "user ls", "deployer")?;
+    finish(daemon, &host)
+}
+
+#[test]
+fn a_manager_of_the_fourth_release_keeps_its_targets_routes_and_receivers() -> anyhow::Result<()> {
+    let host = Host::new("fourth")?;
+    unpack(&host, "67dc580/manager")?;
+
+    let daemon = host.start("a", &[])?;
+    shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
+    for (path, field, expected) in [
+        ("/shoal/v1/backup-targets", "/0/Keep", "14d,0w,12m"),
+        ("/shoal/v1/backup-targets", "/0/Services/0", "notes"),
+        ("/shoal/v1/receivers", "/0/Name", "team"),
+        ("/shoal/v1/routes", "/Routes/1/RedirectsTo", "site.test"),
+        (
+            "/shoal/v1/routes",
+            "/Routes/0/Certificate/Issuer",
+            "cluster",
+        ),
+    ] {
+        let found = get(&host, path)?;
+        ensure!(found.pointer(field) == Some(&expected.into()), "{found}");
+    }
+    shows(&daemon, "stack history shop", "unix:0")?;
     finish(daemon, &host)
 }
 
