@@ -54,7 +54,7 @@ pub(crate) struct Container {
     is_unsaved: AtomicBool,
     progress: watch::Sender<Progress>,
     pub(super) delivery: watch::Sender<Delivery>,
-    shim: Mutex<Option<Shim>>,
+    run: Mutex<Run>,
     /// Settings that execs inherit from the container. After a restart of the daemon, `None` until
     /// the first exec.
     exec_basis: Mutex<Option<Arc<ExecBasis>>>,
@@ -90,6 +90,14 @@ pub(crate) struct Container {
     pub(crate) boots: AtomicBool,
     /// Whether a client has begun to wait for the container's exit or removal.
     pub(crate) is_awaited: AtomicBool,
+}
+
+/// The present run of a container, or the next one while it has no shim.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Run {
+    pub(super) shim: Option<Shim>,
+    /// Cancelled when the container drops the shim. After an exit, its record has the exit status by then.
+    pub(super) over: CancellationToken,
 }
 
 /// Cancellation tokens of a start in progress.
@@ -149,7 +157,7 @@ impl Container {
             is_unsaved: AtomicBool::new(false),
             progress: watch::Sender::new(progress),
             delivery: watch::Sender::default(),
-            shim: Mutex::new(None),
+            run: Mutex::default(),
             exec_basis: Mutex::new(None),
             waiting_clients: Mutex::default(),
             execs: Mutex::default(),
@@ -351,14 +359,20 @@ impl Container {
     }
 
     pub(crate) fn shim(&self) -> Option<Shim> {
-        self.shim.lock().clone()
+        self.run.lock().shim.clone()
+    }
+
+    pub(super) fn run(&self) -> Run {
+        self.run.lock().clone()
     }
 
     pub(crate) fn set_shim(&self, shim: Option<Shim>) {
-        if shim.is_none() {
-            *self.exec_basis.lock() = None;
+        if shim.is_some() {
+            self.run.lock().shim = shim;
+            return;
         }
-        *self.shim.lock() = shim;
+        *self.exec_basis.lock() = None;
+        std::mem::take(&mut *self.run.lock()).over.cancel();
     }
 
     pub(crate) fn set_exec_basis(&self, basis: Arc<ExecBasis>) {

@@ -65,9 +65,9 @@ pub(crate) async fn attach(
                 stdout: options.stdout,
                 stderr: options.stderr,
             };
-            let (output, input) = connect(container, wanted).await?;
+            let (output, input, over) = connect(container, wanted).await?;
             let scanner = tty.then_some(scanner);
-            Some(streams(inner, output, input, wants_input, scanner, None))
+            Some(streams(inner, output, input, wants_input, scanner, over))
         }
         false => None,
     };
@@ -87,6 +87,7 @@ pub(crate) async fn attach(
 type Promised = (
     oneshot::Receiver<AttachOutput>,
     oneshot::Receiver<shim::AttachInput>,
+    CancellationToken,
 );
 
 async fn connect(
@@ -101,16 +102,17 @@ async fn connect(
         input,
     };
 
-    let started = {
+    let (started, over) = {
         // A start first stores the shim in the container, and then takes the list of waiting
         // clients under this lock. So if this function finds no shim, the start has not taken the
         // list yet, and will find the client in it.
         let mut waiting = container.waiting_clients.lock();
-        match container.shim() {
-            Some(shim) => Some((shim, client)),
+        let run = container.run();
+        match run.shim {
+            Some(shim) => (Some((shim, client)), run.over),
             None => {
                 waiting.push(client);
-                None
+                (None, run.over)
             }
         }
     };
@@ -121,7 +123,7 @@ async fn connect(
             .map_err(|error| Failure::internal(&error))?;
     }
 
-    Ok((output_promise, input_promise))
+    Ok((output_promise, input_promise, over))
 }
 
 async fn hand_over(shim: &Shim, client: WaitingClient) -> Result<(), shim::ShimError> {
@@ -155,9 +157,7 @@ pub(crate) fn drop_waiting(container: &Container) {
     container.waiting_clients.lock().clear();
 }
 
-/// Returns the streams of a connection to a running shim. After the process has exited, the output
-/// stream stays open until the exit status is recorded, because clients ask for the exit status as
-/// soon as the stream ends. The token `noted` is cancelled when the exit status is recorded.
+/// Returns the streams of a connection to a running shim. See [`streams`] for `noted`.
 pub(crate) fn over(
     inner: &Inner,
     attachment: Attachment,
@@ -176,18 +176,20 @@ pub(crate) fn over(
         input_promise,
         wants_input,
         tty.then_some(scanner),
-        Some(noted),
+        noted,
     );
     Ok(AttachStreams { tty, output, input })
 }
 
+/// After the process has exited, the output stream stays open until the exit status is recorded, because clients
+/// ask for the exit status as soon as the stream ends. The token `noted` is cancelled at that time.
 fn streams(
     inner: &Inner,
     output: oneshot::Receiver<AttachOutput>,
     input: oneshot::Receiver<shim::AttachInput>,
     wants_input: bool,
     scanner: Option<DetachScanner>,
-    noted: Option<CancellationToken>,
+    noted: CancellationToken,
 ) -> (OutputStream, Option<AttachInput>) {
     let detached = CancellationToken::new();
     let (pass_on, abandoned) = oneshot::channel();
@@ -206,14 +208,18 @@ fn streams(
         pass_on: Some(pass_on),
         _unused: unused,
     };
+    let stopping = inner.stopping.clone();
     let output = stream::unfold(reading, move |mut reading| {
         let detached = detached.clone();
         let noted = noted.clone();
+        let stopping = stopping.clone();
         async move {
             let next = async {
+                let has_process = reading.output.live().await.is_some();
                 let frame = reading.output.next().await;
-                if let (None, Some(noted)) = (&frame, &noted) {
-                    noted.cancelled().await;
+                if frame.is_none() && has_process {
+                    // A daemon that stops leaves the exit to its successor.
+                    stopping.run_until_cancelled(noted.cancelled()).await;
                 }
                 frame
             };

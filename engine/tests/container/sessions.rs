@@ -48,18 +48,32 @@ pub(crate) async fn attach_before_the_start(host: Host) -> Host {
     input.close().await;
     assert_eq!(read_all(streams.output).await, "hello\nworld\nend\n");
 
-    // The client must also receive the output of a program that exits immediately.
-    for _ in 0..10 {
+    // The client must also receive the output of a program that exits immediately, and then find its exit code.
+    for _ in 0..30 {
         let id = host
-            .create("", &["echo", "quick"], HostConfig::default())
+            .create(
+                "",
+                &["sh", "-c", "echo quick; exit 3"],
+                HostConfig::default(),
+            )
             .await;
         let streams = containers.attach(&id, all_streams()).await.unwrap();
         assert!(
             streams.input.is_none(),
             "a container without OpenStdin has no input"
         );
-        containers.start(&id).await.unwrap();
-        assert_eq!(read_all(streams.output).await, "quick\n");
+        let read = async {
+            assert_eq!(read_all(streams.output).await, "quick\n");
+            containers
+                .inspect(&id, false)
+                .await
+                .unwrap()
+                .state
+                .exit_code
+        };
+        let (started, code) = tokio::join!(containers.start(&id), read);
+        started.unwrap();
+        assert_eq!(code, 3);
     }
     let id = host.create("", &["nosuch"], HostConfig::default()).await;
     let streams = containers.attach(&id, all_streams()).await.unwrap();
