@@ -144,8 +144,8 @@ fn describer(engine: Engine) -> Dump {
 /// Checks everything that the options name, and prints that it is valid.
 fn validate(settings: &Settings) -> anyhow::Result<()> {
     check_options(settings)?;
-    shoal_engine::network::check_existing_bridge(&settings.engine.local_networks)?;
-    for text in &settings.warnings {
+    let bridge = shoal_engine::network::check_existing_bridge(&settings.engine.local_networks)?;
+    for text in settings.warnings.iter().copied().chain(bridge.as_deref()) {
         eprintln!("WARNING: {text}");
     }
     println!("configuration OK");

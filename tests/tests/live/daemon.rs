@@ -40,6 +40,8 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
     let empty = host.write("empty.json", "")?;
     let bad = host.write("bad.json", r#"{"lables": ["a=b"]}"#)?;
     ensure!(run(&dockerd, &["--validate", "--config-file", &good])?.ok()? == "configuration OK");
+    let early = ["--validate", "--config-file", &empty, "--bridge", "later0"];
+    ensure!(run(&dockerd, &early)?.ok()? == "configuration OK");
     let refused = |words: &[&str]| run(&dockerd, words)?.refused();
     let unknown = refused(&["--validate", "--config-file", &bad])?;
     ensure!(

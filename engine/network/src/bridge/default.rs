@@ -287,23 +287,26 @@ fn address_of_link(
     Ok(net)
 }
 
-/// Checks the bridge that the options name, in the caller's network namespace.
+/// Checks the bridge that the options name, in the caller's network namespace. Returns a warning if it is missing or
+/// has no address, because a configuration may be checked before the host's network is set up.
 ///
 /// # Errors
-/// The bridge does not exist, or its addresses do not suit the other options.
-pub fn check_existing_bridge(local: &LocalNetworkOptions) -> Result<(), Failure> {
+/// The addresses of the bridge do not suit the other options.
+pub fn check_existing_bridge(local: &LocalNetworkOptions) -> Result<Option<String>, Failure> {
     let DefaultBridge::Existing(name) = &local.bridge else {
-        return Ok(());
+        return Ok(None);
     };
 
     let mut route =
         NetlinkSocket::open(Family::Route).map_err(|error| Failure::internal(&error))?;
     for options in SubnetOptions::all(None, local) {
-        if let Some(own) = address_of_link(&mut route, name, options)? {
-            options.check(&own.trunc())?;
+        match address_of_link(&mut route, name, options) {
+            Ok(Some(own)) => options.check(&own.trunc())?,
+            Ok(None) => {}
+            Err(error) => return Ok(Some(Failure::from(error).message)),
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Fails if a new subnet of the default bridge overlaps that of another network.
@@ -346,11 +349,7 @@ mod tests {
             bridge: DefaultBridge::Existing("nosuch0".into()),
             ..LocalNetworkOptions::default()
         };
-        assert!(
-            check_existing_bridge(&local)
-                .unwrap_err()
-                .message
-                .contains("nosuch0")
-        );
+        let warning = check_existing_bridge(&local).unwrap();
+        assert!(warning.unwrap().contains("nosuch0"));
     }
 }
