@@ -317,6 +317,10 @@ impl InspectArgs {
                         .await
                 }
                 "image" => super::image::inspect(context, name).await,
+                "task" => {
+                    let request = context.client.get(format!("/tasks/{}", escape(name)));
+                    request.query("former-affinities", 0).json().await
+                }
                 _ => context.object(&format!("{kind}s"), name).await,
             };
             match result {

@@ -16,6 +16,9 @@ fn a_drain_under_pgbench_keeps_every_acknowledged_transaction() -> anyhow::Resul
     // Without frequent checkpoints, the database's log would repair a wrong copy.
     let postgres = Postgres::start(&lab, 1, "--min-wal-size=2MB --max-wal-size=2MB")?;
     ensure!(node()? == "w1");
+    let task = lab.ok("m1", "service ps -q -f desired-state=running db")?;
+    let shown = lab.own_cli("m1", &format!("inspect {task}"))?.ok()?;
+    ensure!(shown.contains(r#""VolumeAffinity": "follow""#), "{shown}");
 
     postgres.under_load(|| lab.own_cli("m1", "node drain w1")?.ok().map(drop))?;
     ensure!(node()? == "m1");

@@ -34,9 +34,7 @@ const FILTERS: &[&str] = &[
 
 fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
     let mut shown = model::Task {
-        volume_affinity: store
-            .tie_of(task)
-            .filter(|affinity| *affinity != VolumeAffinity::Follow),
+        volume_affinity: store.tie_of(task),
         job_iteration: jobs::iteration(store, task),
         desired_state: jobs::desired_state(store, task).to_string(),
         ..convert::task(task, |network| {
@@ -47,14 +45,24 @@ fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
     shown
 }
 
+fn adapted(request: &Request, store: &Store, task: &Task) -> model::Task {
+    let mut shown = shown(&request.caller, store, task);
+    if shown.volume_affinity == Some(VolumeAffinity::Follow)
+        && request.wants(Adaptation::FormerAffinities)
+    {
+        shown.volume_affinity = Some(VolumeAffinity::Required);
+    }
+    shown
+}
+
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     match find::task(&cluster, request.id()) {
-        Ok(task) => json(&shown(&request.caller, &cluster, task)),
+        Ok(task) => json(&adapted(&request, &cluster, task)),
         Err(missing) => {
             let id = request.id().parse().ok();
             let deleted = id.and_then(|id| context.named_tasks.deleted(id));
-            json(&shown(&request.caller, &cluster, &deleted.ok_or(missing)?))
+            json(&adapted(&request, &cluster, &deleted.ok_or(missing)?))
         }
     }
 }
@@ -69,12 +77,12 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .collect();
     let mut list: Vec<_> = tasks
         .iter()
-        .map(|task| shown(&request.caller, &cluster, task))
+        .map(|task| adapted(&request, &cluster, task))
         .collect();
     if wanted.up_to_date == Some(true) && request.wants(Adaptation::ComingTasks) {
         let services = wanted.services.iter().flatten();
         let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
-        list.extend(coming.map(|task| shown(&request.caller, &cluster, &task)));
+        list.extend(coming.map(|task| adapted(&request, &cluster, &task)));
     }
     if wanted.up_to_date == Some(true) && request.wants(Adaptation::DockerProgress) {
         jobs::fit_progress(&mut list);

@@ -158,8 +158,7 @@ pub struct Task {
     pub job_iteration: Option<Version>,
     /// Always `null`, because Shoal does not support cluster volumes.
     pub volumes: Option<Value>,
-    /// Shoal's own: `preferred` or `required` if the slot returns to the node with its volumes. Absent under
-    /// `follow`, which clients of 0.3 cannot decode.
+    /// Shoal's own: `preferred`, `follow` or `required` if the slot returns to the node with its volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_affinity: Option<shoal_proto::spec::VolumeAffinity>,
     /// Shoal's own: the name of the node with the slot's volumes, if the task was placed elsewhere.
