@@ -117,6 +117,9 @@ fn lines(template: &str, rows: &[Value]) -> Result<String, String> {
 }
 
 #[cfg(test)]
+mod columns;
+
+#[cfg(test)]
 mod tests {
     use serde_json::json;
 
