@@ -12,6 +12,7 @@ mod replicated;
 use std::sync::Arc;
 
 use shoal_proto::id::{ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
@@ -69,9 +70,8 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
     slots.refresh(draft, id);
     let idle =
         |slot: &[Arc<Task>]| matches!(slot, [task] if task.desired_state == TaskState::Running);
-    let mut is_missing = None;
     for (key, slot) in slots.iter().filter(|(_, slot)| !idle(slot)) {
-        settle(draft, &service, key, slot, &mut is_missing);
+        settle(draft, &service, key, slot);
     }
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn reconcile_slot(draft: &mut Draft<'_>, key: SlotKey) -> bool {
     }
 
     let slot = tasks_in(&draft.store, key);
-    settle(draft, &service, key, &slot, &mut None);
+    settle(draft, &service, key, &slot);
     key.slot.node().is_none() && {
         let slot = tasks_in(&draft.store, key);
 
@@ -188,12 +188,16 @@ fn replace_ended(
     }
 
     let runnable: Vec<&Arc<Task>> = slot.iter().filter(|task| is_runnable(task)).collect();
-    let (old, new) = freshness.split(&draft.store, slot, is_runnable);
+    let (old, mut new) = freshness.split(&draft.store, slot, is_runnable);
+    // A successor that finds no node must not keep the old task from its restarts.
+    let is_blocked = draft.store.allows(Feature::BlockedUpdates)
+        && matches!((&old[..], &new[..]), ([_], [task]) if update::is_blocked(&draft.store, task));
+    new.retain(|_| !is_blocked);
     let taken_over = new
         .iter()
         .any(|task| task.status.state == TaskState::Running && !over(draft, task));
     let mut replaced = false;
-    let slot_has_others = runnable.len() > 1;
+    let slot_has_others = runnable.len() > 1 && !is_blocked;
     let surplus = surplus(draft, &new);
     for task in runnable {
         if surplus.contains(&task.id) {
@@ -227,11 +231,24 @@ fn replace_ended(
         let covered = others.any(|other| other.id != task.id && !over(draft, other));
         let replacement = if covered || replaced {
             Replacement::None
+        } else if is_blocked && is_old {
+            restart_beside(&draft.store, service, task)
         } else {
             replacement(&draft.store, service, task, &old, &new)
         };
         restart(draft, service, task, replacement);
         replaced |= replacement != Replacement::None;
+    }
+}
+
+/// Selects the replacement of an old task whose successor is blocked.
+fn restart_beside(store: &Store, service: &Arc<Service>, task: &Task) -> Replacement {
+    match Source::of_restart(store, service, task) {
+        Source::Current => Replacement::None,
+        source => Replacement::Restart {
+            by_update: false,
+            source,
+        },
     }
 }
 
@@ -288,23 +305,18 @@ fn surplus(draft: &Draft<'_>, fresh: &[&Arc<Task>]) -> Vec<TaskId> {
 }
 
 /// Deletes old tasks of a slot, and starts prepared ones unless an old one still has to run.
-/// `is_missing` remembers for all slots whether the image of the service is missing.
-fn settle(
-    draft: &mut Draft<'_>,
-    service: &Arc<Service>,
-    key: SlotKey,
-    slot: &[Arc<Task>],
-    is_missing: &mut Option<bool>,
-) {
+fn settle(draft: &mut Draft<'_>, service: &Arc<Service>, key: SlotKey, slot: &[Arc<Task>]) {
     reaper::reap_slot(draft, key, slot, &|now| {
         update::evidence(service, slot, now)
     });
-    let waits = moves::keeps_old_task(service, slot)
-        .unwrap_or_else(|| update::keeps_old_task(draft, service, slot, is_missing));
-    if !waits {
-        let slot = tasks_in(&draft.store, key);
-        if !standby::holds_slot(draft, &slot) {
-            hand_over(draft, &slot);
-        }
+    let held = match moves::keeps_old_task(service, slot) {
+        Some(true) => return,
+        Some(false) => Vec::new(),
+        None => update::held_back(draft, service, slot),
+    };
+    let mut slot = tasks_in(&draft.store, key);
+    if !standby::holds_slot(draft, &slot) {
+        slot.retain(|task| !held.contains(&task.id));
+        hand_over(draft, &slot);
     }
 }

@@ -242,7 +242,9 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
 
     let sources = dirty.nodes.union(&dirty.sources).copied();
     let reservations = mover::reconcile(draft, sources, &mut groups);
+    let successors = update::successors(&draft.store, &groups);
     scheduler::schedule(draft, &groups, &reservations);
+    update::make_way(draft, &successors);
 }
 
 /// Returns whether `task` runs the current spec of its service: the opposite of Swarm's

@@ -164,6 +164,9 @@ pub(crate) fn update(
         Difference::Tasks => false,
     };
     updated.update_status.take_if(|_| !keeps_status);
+    if difference == Difference::Tasks && awaits_tasks(store, service) {
+        updated.update_status = Some(crate::update::without_old_tasks(now));
+    }
     // A client that has changed the settings of canaries must not take the old wait for the new one.
     if let Some(status) = &mut updated.update_status
         && status.hold == Some(Hold::Canary)
@@ -184,6 +187,14 @@ pub(crate) fn update(
         now,
     );
     finish(store, service, updated, now)
+}
+
+/// Returns whether a service wants tasks, and has none yet.
+fn awaits_tasks(store: &Store, service: &Service) -> bool {
+    matches!(
+        service.spec.mode,
+        ServiceMode::Replicated { replicas: 1.. } | ServiceMode::Global
+    ) && store.tasks_of_service(service.id).next().is_none()
 }
 
 /// Returns the service with an earlier spec. Fails if there is none, or if that spec has become invalid: a port may

@@ -47,7 +47,7 @@ pub(crate) fn advance(draft: &mut Draft<'_>, id: ServiceId, slots: &Slots) {
         draft.wake(Due::Service(id), next);
     }
 
-    replace_tasks(draft, &service, slots, &states, &mut budget);
+    replace_tasks(draft, &service, &states, &mut budget);
     if service.is_rebalancing() && !update::is_advancing(&service) {
         rebalance::advance(draft, &service, &states, &budget);
     }
@@ -65,12 +65,10 @@ fn has_work(store: &Store, service: &Service) -> bool {
 fn replace_tasks(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
-    slots: &Slots,
     states: &[SlotState<'_>],
     budget: &mut Budget,
 ) {
     let order = update::config(service).order;
-    let is_proven = update::is_image_proven(service, slots.tasks());
     let (urgent, others): (Vec<_>, Vec<_>) = update::queue(draft, service, states)
         .into_iter()
         .partition(|state| {
@@ -79,7 +77,7 @@ fn replace_tasks(
 
     for state in urgent {
         if budget.grant_update(state.key) {
-            update::replace(draft, service, state.key, order, is_proven);
+            update::replace(draft, service, state.key, order);
         }
     }
     for state in states {
@@ -91,7 +89,7 @@ fn replace_tasks(
     }
     for state in others {
         if budget.grant_update(state.key) {
-            update::replace(draft, service, state.key, order, is_proven);
+            update::replace(draft, service, state.key, order);
         }
     }
 

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::object::{Service, Task, TaskStatus};
 use shoal_proto::rollout::MoveReason;
 use shoal_proto::spec::{UpdateOrder, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
@@ -49,9 +49,10 @@ use shoal_proto::time::Timestamp;
 use crate::change::TaskPatch;
 use crate::direction::order;
 use crate::draft::Draft;
-use crate::plan::{Due, SlotKey};
-use crate::slot::{holds_host_port, outgoing, predecessor};
+use crate::plan::Due;
+use crate::slot::{holds_host_port, is_serving, outgoing, predecessor};
 use crate::store::Store;
+use crate::update::is_successor;
 use crate::volumes::awaited_restore;
 pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
@@ -128,6 +129,22 @@ fn bound_node(store: &Store, task: &Task) -> Option<NodeId> {
         Some(MoveReason::Rebalance { to }) if outgoing(store, task).is_some() => Some(to),
         _ => task.node_id,
     }
+}
+
+/// Returns whether a task that has no addresses yet would get a node after the stop of `old`.
+pub(crate) fn fits_after(store: &Store, task: &Task, old: &Task, now: Timestamp) -> bool {
+    let needs = needs_of(store, task);
+    let mut cluster = Cluster::observe(store);
+    cluster.enter_group(store, task.service_id, task.spec_version, now);
+    let mut nodes = cluster
+        .nodes
+        .iter()
+        .map(|one| Some(one.node.id))
+        .enumerate();
+    nodes.any(|(index, node)| match node == old.node_id {
+        true => cluster.accepts_instead_of(index, &needs, old),
+        false => task.node_id.is_none() && cluster.accepts(index, &needs),
+    })
 }
 
 fn place_group(
@@ -218,13 +235,14 @@ fn place_by_volumes<'a>(
 
 /// Tells the cluster of all tasks that an update keeps only until their successors are prepared or running.
 fn note_outgoing(store: &Store, cluster: &mut Cluster, service: ServiceId) {
-    let is_successor = |task: &&Arc<Task>| {
+    let is_coming = |task: &&Arc<Task>| {
         task.by_update
             && task.desired_state <= TaskState::Running
             && task.status.state < TaskState::Running
     };
-    for task in store.tasks_of_service(service).filter(is_successor) {
-        if let Some(node) = outgoing(store, task).and_then(|old| old.node_id) {
+    for task in store.tasks_of_service(service).filter(is_coming) {
+        let old = predecessor(store, task).or_else(|| outgoing(store, task));
+        if let Some(node) = old.and_then(|old| old.node_id) {
             cluster.leave(node, task.desired_state == TaskState::Running);
         }
     }
@@ -266,14 +284,14 @@ fn place_beside(
     needs: &Needs,
     task: &Arc<Task>,
 ) -> bool {
-    // With start-first, a prepared task will run beside its predecessor, unless both need one port.
+    // With start-first, a prepared task will run beside a serving predecessor, unless both need one port.
     let service = draft.store.service(task.service_id);
     let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
     if task.by_move.is_some() {
         return false;
     }
     let old = predecessor(&draft.store, task)
-        .filter(|old| !starts_first || needs_port_of(&draft.store, task, old));
+        .filter(|old| !starts_first || !is_serving(old) || needs_port_of(&draft.store, task, old));
     let found = old.and_then(|old| {
         let index = old.node_id.and_then(|node| cluster.index_of(node))?;
         cluster
@@ -324,8 +342,17 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
         named_resources: named::choose(&draft.store, task, node),
         ..TaskPatch::default()
     };
-    if patch.named_resources.is_some() || task.spec.container.named_volumes().next().is_some() {
-        // The next task of this pass must see that the names are taken, and where the volumes are.
+    // The rest of this pass must see that names are taken, where volumes are, and where both tasks of an update are.
+    let is_outdated = |service: &Arc<Service>| service.spec_version != task.spec_version;
+    if patch.named_resources.is_some()
+        || task.spec.container.named_volumes().next().is_some()
+        || task.desired_state == TaskState::Ready
+            && (is_successor(task)
+                || draft
+                    .store
+                    .service(task.service_id)
+                    .is_some_and(is_outdated))
+    {
         draft.patch_task(task.id, patch);
     } else {
         draft.patch_task_unseen(task.id, patch);
@@ -354,10 +381,6 @@ fn explain_to(draft: &mut Draft<'_>, task: &Task, reason: &str) {
         ..TaskPatch::default()
     };
     draft.patch_task_unseen(task.id, patch);
-    // A stop-first update may have to stop the old task, so that this one fits.
-    if task.by_update && task.desired_state == TaskState::Ready {
-        draft.wake(Due::Slot(SlotKey::of(task)), draft.now);
-    }
 }
 
 /// Returns the last tasks of a spec that failed within `FAILURE_WINDOW`, at most `FAILURES`.

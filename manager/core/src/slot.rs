@@ -55,6 +55,16 @@ pub(crate) fn is_serving(task: &Task) -> bool {
     task.desired_state == TaskState::Running && task.status.state == TaskState::Running
 }
 
+/// Returns whether the scheduler has given `task` to a node.
+pub(crate) fn is_placed(task: &Task) -> bool {
+    task.status.state >= TaskState::Assigned
+}
+
+/// Returns whether the allocator or the scheduler has found no room for a task.
+pub(crate) fn is_unplaced(task: &Task) -> bool {
+    !is_placed(task) && !task.status.error.is_empty()
+}
+
 /// Returns when a task that has ended began to run. A short task may end before it is reported as running.
 pub(crate) fn began(task: &Task) -> Timestamp {
     match task.running_since {
@@ -81,23 +91,35 @@ pub(crate) fn last_on_full_disk<'a>(store: &Store, slot: &'a [Arc<Task>]) -> Opt
         .max_by_key(|task| (task.meta.created_at, task.id))
 }
 
-/// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared.
+/// Returns the task that has to stop before the prepared `task` starts. It may itself wait for a restart.
 pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
-    (task.desired_state == TaskState::Ready).then(|| outgoing(store, task))?
+    let is_before = |other: &Task| {
+        other.desired_state == TaskState::Running
+            || task.by_update && other.spec_version < task.spec_version
+    };
+    (task.desired_state == TaskState::Ready)
+        .then(|| find_beside(store, task, |other| is_placed(other) && is_before(other)))?
 }
 
 /// Returns the running task that `task` will replace, in either order of an update.
 pub(crate) fn outgoing<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
-    let is_kept = |other: &&Arc<Task>| {
-        other.id != task.id
-            && other.desired_state == TaskState::Running
-            && !other.status.state.is_terminal()
-    };
+    find_beside(store, task, |other| {
+        other.desired_state == TaskState::Running
+    })
+}
+
+/// Searches the other living tasks in the slot of `task`.
+fn find_beside<'a>(
+    store: &'a Store,
+    task: &Task,
+    select: impl Fn(&Task) -> bool,
+) -> Option<&'a Arc<Task>> {
+    let is_wanted = |other: &&Arc<Task>| other.id != task.id && is_alive(other) && select(other);
     match task.slot() {
         Slot::OnNode(node) => store
             .tasks_of_service_on(task.service_id, node)
-            .find(is_kept),
-        Slot::Numbered(number) => store.tasks_of_slot(task.service_id, number).find(is_kept),
+            .find(is_wanted),
+        Slot::Numbered(number) => store.tasks_of_slot(task.service_id, number).find(is_wanted),
     }
 }
 

@@ -6,14 +6,12 @@
 //! The start time and the number of slots to change cannot be derived, so they are stored in the
 //! update status of the service. An update therefore survives every change of the leader.
 //!
-//! As long as no node has prepared a container with a new image, a stop-first update keeps the old
-//! tasks and only prepares the new ones. An image that cannot be pulled therefore stops nothing.
-//!
-//! Differences from Swarm: a new task that is rejected, or that fails again after a restart, counts
+//! Differences from Swarm: an old task stops only when its successor has a node (`update/replace.rs`). A new task that is rejected, or that fails again after a restart, counts
 //! as a failure. A task that does not reach the state `STARTING` within ten minutes counts as a
 //! failure, too, and does not block the update forever. A task that exits with 0 is no failure if its
 //! restart policy allows that and it has replaced no running task, as with a migration that runs at each deployment.
 
+mod blocked;
 mod failure;
 mod losses;
 mod phase;
@@ -29,14 +27,15 @@ use shoal_proto::time::Timestamp;
 
 use crate::direction::{hold, is_going_back};
 use crate::restart::CRASH_WINDOW;
+pub(crate) use blocked::{blocked_task, is_blocked};
 pub(crate) use failure::{deadline, evidence};
 pub(crate) use losses::renew_deadlines;
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};
-pub(crate) use replace::{is_image_proven, keeps_old_task, replace};
+pub(crate) use replace::{held_back, is_successor, make_way, replace, successors};
 pub(crate) use reserve::Reserve;
-pub(crate) use status::{conclude, has_new_failures, judge, keep_delay};
+pub(crate) use status::{conclude, has_new_failures, judge, keep_delay, without_old_tasks};
 
 /// Returns whether an update or a rollback has neither completed nor failed. It may be held.
 pub(crate) fn is_running(service: &Service) -> bool {

@@ -10,6 +10,7 @@ mod failed_specs;
 mod jobs;
 mod locks;
 mod memory;
+mod misfits;
 mod replicas;
 mod returns;
 mod roots;
@@ -56,6 +57,7 @@ pub(crate) struct Checks {
     returns: BTreeMap<u64, returns::Returns>,
     drains: BTreeMap<u64, drains::Drains>,
     jobs: BTreeMap<u64, jobs::Jobs>,
+    misfits: BTreeMap<u64, misfits::Misfits>,
 }
 
 impl Checks {
@@ -84,6 +86,7 @@ impl Checks {
             self.returns.entry(recovery).or_default().check(store)?;
             self.jobs.entry(recovery).or_default().check(store)?;
             self.drains.entry(recovery).or_default().check(store)?;
+            self.misfits.entry(recovery).or_default().check(store)?;
             memory::check(store)?;
         }
 

@@ -3,6 +3,7 @@
 mod databases;
 mod encryption;
 mod jobs;
+pub(crate) mod misfits;
 mod rollouts;
 mod stacks;
 
@@ -320,6 +321,12 @@ impl Workload {
                     *replicas = random.random_range(0..=most);
                 }
             }),
+            3 if !service.spec.mode.is_job() && random.random_bool(0.5) => {
+                update(service, |spec| match misfits::is_misfit(&spec.task) {
+                    true => misfits::mend(spec),
+                    false => misfits::make(spec, random),
+                })
+            }
             _ => {
                 let image = IMAGES.choose(random).copied().unwrap_or("web:1");
                 update(service, |spec| set_image(spec, image))
@@ -343,8 +350,8 @@ impl Workload {
         let _ = manager.control(make_available(node, availability)).await;
     }
 
-    /// Makes the cluster want a state that it can reach: all nodes are active, and all images work. Returns
-    /// the store after these changes.
+    /// Makes the cluster want a state that it can reach: all nodes are active, all specs fit, and all images work.
+    /// Returns the store after these changes.
     pub(crate) async fn ask_for_peace(&self, manager: &ManagerHandle) -> Result<Store, Failure> {
         let store = self.read(manager).await?;
         for node in store.nodes() {
@@ -379,6 +386,7 @@ impl Workload {
                 rebalances: false,
                 ..service.spec.clone()
             };
+            misfits::mend(&mut wanted);
             if is_paused || Fate::of(&service.spec.task.container.image) != Fate::Runs {
                 set_image(&mut wanted, &format!("web:{}", store.version()));
             }

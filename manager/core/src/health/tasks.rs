@@ -16,6 +16,7 @@ use super::slot::{SlotState, judge};
 use crate::plan::SlotKey;
 use crate::slot::{Eligible, is_runnable, tasks_in};
 use crate::store::Store;
+use crate::update::blocked_task;
 use crate::volumes::moves::awaits_move;
 
 /// Time for which a task may stay in one state before its start.
@@ -71,9 +72,13 @@ impl TaskHealth {
             is_looping |= health.add(store, service, slot, now) == SlotState::Looping;
         }
 
-        health.fault = match is_looping {
-            true => Some(TaskFault::Looping),
-            false => health.shortage(store, service, now),
+        health.fault = if is_looping {
+            Some(TaskFault::Looping)
+        } else if let Some(task) = blocked_task(store, service).filter(|_| health.running > 0) {
+            health.culprit = Some(Arc::clone(task));
+            Some(TaskFault::StuckUpdate)
+        } else {
+            health.shortage(store, service, now)
         };
         health
     }

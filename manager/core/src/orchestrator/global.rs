@@ -1,26 +1,31 @@
 //! Global services: one task on every suitable node.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, Service, Slot};
-use shoal_proto::spec::Availability;
+use shoal_proto::object::{Node, Service, Slot, Task};
+use shoal_proto::spec::{Availability, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::constraint::platform_fits;
+use crate::constraint::{all_match, platform_fits};
 use crate::direction::is_going_back;
 use crate::draft::Draft;
 use crate::drain;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, Origin, Source, fill, is_finished, is_runnable, tasks_in};
+use crate::slot::{
+    Eligible, Freshness, Origin, Source, fill, is_finished, is_runnable, is_serving, tasks_in,
+};
+use crate::store::Store;
 
-/// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
+/// Stops tasks on nodes that no longer match the service, or that are unreachable or drained. New constraints may be
+/// a mistake, so they count only when the new spec runs somewhere.
 /// `only` restricts the check to one node.
 pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<NodeId>) {
     let eligible = Eligible::new(service);
-    let tasks: Vec<_> = match only {
+    let mut tasks: Vec<_> = match only {
         Some(node) => draft
             .store
             .tasks_of_service_on(service.id, node)
@@ -28,26 +33,46 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
             .collect(),
         None => draft.store.tasks_of_service(service.id).cloned().collect(),
     };
-    for task in tasks.iter().filter(|task| is_runnable(task)) {
-        let node = task.node_id.and_then(|id| draft.store.node(id));
-        // As in Swarm, the labels of a paused node count when it is active again, but new constraints count at once.
-        let is_paused = |node: &Arc<Node>| {
-            node.spec.availability == Availability::Pause && !is_gone(Some(node))
-        };
-        let is_frozen = node.is_some_and(is_paused)
+    let store = &draft.store;
+    let runs_somewhere = LazyCell::new(|| runs_somewhere(store, service));
+    let may_stay = |task: &Arc<Task>, node: &Arc<Node>| {
+        // As in Swarm, the labels of a paused node count when it is active again.
+        let is_frozen = node.spec.availability == Availability::Pause
+            && !is_gone(Some(node))
             && task.spec.placement.constraints == service.spec.task.placement.constraints;
-        if is_frozen
-            || eligible.keeps(node.map(Arc::as_ref))
-            || drain::may_stay(&draft.store, task, draft.now)
-        {
-            continue;
-        }
-        if !node.is_some_and(|node| {
-            eligible.wants(node) && is_wrong_image(draft, service, &eligible, node)
-        }) {
-            draft.set_desired(task, TaskState::Shutdown);
-        }
+        is_frozen
+            || eligible.keeps(Some(node))
+            || drain::may_stay(store, task, draft.now)
+            || is_newly_excluded(store, service, node) && !*runs_somewhere
+            || eligible.wants(node) && is_wrong_image(draft, service, &eligible, node)
+    };
+    tasks.retain(|task| {
+        let node = task.node_id.and_then(|id| store.node(id));
+        is_runnable(task) && !node.is_some_and(|node| may_stay(task, node))
+    });
+
+    for task in tasks {
+        draft.set_desired(&task, TaskState::Shutdown);
     }
+}
+
+/// Returns whether a task that satisfies the current spec runs, or has done its work.
+fn runs_somewhere(store: &Store, service: &Arc<Service>) -> bool {
+    let mut freshness = Freshness::new(service);
+    store.tasks_of_service(service.id).any(|task| {
+        (is_serving(task) || task.status.state == TaskState::Complete)
+            && !freshness.is_dirty(store, task)
+    })
+}
+
+/// Returns whether a node in service satisfies the constraints of its task, but not the current ones.
+fn is_newly_excluded(store: &Store, service: &Service, node: &Node) -> bool {
+    let suits = |spec: &TaskSpec| all_match(&spec.placement.constraints, node);
+    let mut tasks = store.tasks_of_service_on(service.id, node.id);
+    !is_gone(Some(node))
+        && node.spec.availability != Availability::Drain
+        && !suits(&service.spec.task)
+        && tasks.any(|task| is_runnable(task) && suits(&task.spec))
 }
 
 /// Returns whether the service's image, which is not for the platform of `node`, may be a mistake. The update

@@ -288,6 +288,8 @@ impl Dirty {
         let waits_for_task = |service: &Service| {
             update::is_running(service)
                 || service.pending_delete
+                // The first task that runs lets a global service leave the nodes that it excludes.
+                || service.spec.mode.is_global() && takes_over
                 // An update also fills a slot whose outdated task is not restarted.
                 || (service.spec_version != after.spec_version
                     && (!is_runnable(after) || allocator::has_former_address(store, service)))

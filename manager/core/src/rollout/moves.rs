@@ -20,7 +20,7 @@ use crate::draft::Draft;
 use crate::drain::{self, is_lost};
 use crate::plan::{Due, SlotKey};
 use crate::restart::{crash_streak, is_arriving};
-use crate::slot::{Freshness, Origin, Source, fill, is_runnable, tasks_in};
+use crate::slot::{Freshness, Origin, Source, fill, is_runnable, is_unplaced, tasks_in};
 use crate::store::Store;
 use crate::update;
 use crate::volumes::moves::{awaits_move, stays_with_data};
@@ -49,11 +49,6 @@ impl<'a> Pair<'a> {
     fn stops_first(&self, service: &Service) -> bool {
         self.new.desired_state == TaskState::Ready && move_order(service) == UpdateOrder::StopFirst
     }
-}
-
-/// Returns whether the allocator or the scheduler has found no room for a task.
-pub(super) fn is_unplaced(task: &Task) -> bool {
-    task.status.state < TaskState::Assigned && !task.status.error.is_empty()
 }
 
 /// Returns the time from which the move of a slot counts as stalled; `None` if the slot is not moving.

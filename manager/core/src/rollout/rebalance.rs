@@ -17,14 +17,14 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::budget::Budget;
-use super::moves::{self, is_unplaced};
+use super::moves;
 use crate::change::ServicePatch;
 use crate::direction::move_order;
 use crate::draft::Draft;
 use crate::plan::Due;
 use crate::restart::{crash_streak, has_ended_by_itself, should_restart};
 use crate::scheduler;
-use crate::slot::{is_alive, is_runnable, is_serving};
+use crate::slot::{is_alive, is_runnable, is_serving, is_unplaced};
 use crate::update::{self, SlotState};
 
 /// Time for which a node has to be ready before it starts a rebalancing. A node that comes and goes starts none.

@@ -604,7 +604,8 @@ fn the_labels_of_a_paused_node_count_when_it_is_active_again() {
 
 #[test]
 fn a_new_constraint_takes_a_global_task_from_a_paused_node() {
-    let mut world = World::new(1);
+    let mut world = World::new(2);
+    world.label(2, "on", "1");
     let agent = world.create(global("agent"));
     world.run();
     world.availability(1, Availability::Pause);
@@ -614,7 +615,7 @@ fn a_new_constraint_takes_a_global_task_from_a_paused_node() {
         });
     });
     world.run();
-    assert!(world.runnable(agent).is_empty(), "{}", world.show(agent));
+    assert_eq!(world.on_nodes(agent), [(2, 1)].into());
 }
 
 #[test]

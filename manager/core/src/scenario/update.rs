@@ -3,6 +3,7 @@
 mod combinations;
 mod crashes;
 mod exits;
+mod misfits;
 mod platforms;
 mod ports;
 mod rollback;

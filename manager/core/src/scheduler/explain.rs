@@ -82,20 +82,6 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
     if !candidate.ready {
         return Some((Obstacle::NotAvailable, 0));
     }
-    if needs.nano_cpus > 0 && candidate.nano_cpus < needs.nano_cpus {
-        return Some((Obstacle::Cpu, candidate.nano_cpus));
-    }
-    if needs.memory_bytes > 0 && candidate.memory_bytes < needs.memory_bytes {
-        return Some((Obstacle::Memory, candidate.memory_bytes));
-    }
-
-    for (kind, amount) in &needs.generic {
-        let free = candidate.generic(kind);
-        if free < *amount {
-            return Some((Obstacle::Generic(kind.clone()), free));
-        }
-    }
-
     match &needs.constraints {
         None => return Some((Obstacle::Constraint(String::new()), 0)),
         Some(all) => {
@@ -120,6 +106,21 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
             0,
         ));
     }
+    // Room may only be taken by the task that an update replaces, so the spec itself is the better explanation.
+    if needs.nano_cpus > 0 && candidate.nano_cpus < needs.nano_cpus {
+        return Some((Obstacle::Cpu, candidate.nano_cpus));
+    }
+    if needs.memory_bytes > 0 && candidate.memory_bytes < needs.memory_bytes {
+        return Some((Obstacle::Memory, candidate.memory_bytes));
+    }
+
+    for (kind, amount) in &needs.generic {
+        let free = candidate.generic(kind);
+        if free < *amount {
+            return Some((Obstacle::Generic(kind.clone()), free));
+        }
+    }
+
     if candidate.is_too_old(needs) {
         return Some((Obstacle::Release, 0));
     }

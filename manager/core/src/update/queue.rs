@@ -14,8 +14,8 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use super::replace::has_platform;
 use super::{Phase, SlotState, config, is_advancing, is_of_update};
+use crate::constraint::{all_match, platform_fits};
 use crate::direction::{canaries, is_going_back};
 use crate::draft::Draft;
 use crate::drain;
@@ -43,12 +43,23 @@ pub(crate) fn queue<'s, 'a>(
 
     let missing = missing_canaries(service, states);
     let mut queue = Vec::from_iter(states.iter().filter(|state| state.phase == Phase::Outdated));
+    // A global service only leaves the nodes that it excludes. If no other node is left, their slots show the cause.
+    let placement = &service.spec.task.placement;
+    let node_of = |state: &SlotState<'_>| draft.store.node(state.key.slot.node()?);
+    let is_included = |state: &&SlotState<'_>| {
+        node_of(state).is_none_or(|node| all_match(&placement.constraints, node))
+    };
+    if queue.iter().any(is_included) || states.iter().any(SlotState::is_changing) {
+        queue.retain(is_included);
+    }
+
     queue.sort_by_cached_key(|state| {
         // New canaries take the place of earlier ones, so that only one version is on trial.
         let runnable = state.tasks.iter().filter(|task| is_runnable(task));
         let version = missing.and(runnable.map(|task| task.spec_version).max());
         // A node of another platform holds the update up, so it comes last.
-        let is_foreign = !has_platform(draft, service, state.key.slot.node());
+        let is_foreign =
+            node_of(state).is_some_and(|node| !platform_fits(&placement.platforms, node));
         let stays = drain::leaving(&draft.store, state.tasks).is_none();
         (
             Reverse(version),

@@ -1,34 +1,123 @@
 //! Replaces the tasks of slots in an update.
 //!
 //! ## Design notes
-//! As long as no node has prepared a container with a new image, a stop-first update keeps the old task of
-//! a slot. It only prepares the new task, and stops the old one when the new one is ready. An image that
-//! cannot be pulled therefore stops nothing.
+//! The new task of a slot is created beside the old one, which stops only after the scheduler has found a node for
+//! its successor. That may be the old task's own node, whose resources the successor then takes over. So an update
+//! that fits nowhere stops nothing.
+//!
+//! As long as no node has prepared a container with a new image, the old task also stays until its successor is
+//! prepared. An image that cannot be pulled therefore stops nothing, either.
 //!
 //! A start-first update does the same if both tasks need one host port. The new task then starts at once on another
 //! node, or after the old one on its node.
 
 use std::sync::Arc;
 
-use shoal_proto::id::NodeId;
+use shoal_proto::cause::Cause;
+use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::constraint::platform_fits;
+use super::is_running;
+use crate::allocator::uses_ingress;
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
+use crate::scheduler;
 use crate::slot::{
-    Freshness, Origin, fill, holds_host_port, is_alive, is_runnable, is_serving, tasks_in,
+    Freshness, Origin, fill, holds_host_port, is_alive, is_placed, is_runnable, is_serving,
+    is_unplaced, predecessor, tasks_in,
 };
+use crate::store::Store;
+
+/// Creates a task with the new spec in a slot. All other tasks stop, except the one that has to stay until its
+/// successor can take over.
+pub(crate) fn replace(draft: &mut Draft<'_>, service: &Service, key: SlotKey, order: UpdateOrder) {
+    let store = &draft.store;
+    let slot = tasks_in(store, key);
+    // A leader of an older release would start the new task beside the old one.
+    let prepares = store.allows(Feature::PreparedUpdates);
+    let may_stay = |task: &&Arc<Task>| match is_serving(task) {
+        true => prepares || order == UpdateOrder::StartFirst,
+        false => store.allows(Feature::BlockedUpdates) && is_alive(task) && is_placed(task),
+    };
+    let kept = slot.iter().filter(may_stay).min_by_key(|task| {
+        let age = (task.spec_version, task.meta.created_at, task.id);
+        (!is_serving(task), age)
+    });
+
+    for task in slot
+        .iter()
+        .filter(|task| is_runnable(task) && kept.is_none_or(|kept| kept.id != task.id))
+    {
+        draft.set_desired(task, TaskState::Shutdown);
+    }
+
+    let follows = kept.is_some_and(|old| {
+        order == UpdateOrder::StopFirst
+            || !is_serving(old)
+            || prepares && holds_host_port(old, &service.endpoint.ports)
+    });
+    let desired = match follows {
+        true => TaskState::Ready,
+        false => TaskState::Running,
+    };
+    let slot = tasks_in(&draft.store, key);
+    fill(draft, service, key, &slot, desired, Origin::Update);
+}
+
+/// Returns the first attempts of these services' updates that wait for a node, and will start after an old task.
+pub(crate) fn successors(store: &Store, services: &[ServiceId]) -> Vec<TaskId> {
+    let updated = services
+        .iter()
+        .filter(|id| store.service(**id).is_some_and(|one| is_running(one)));
+    updated
+        .flat_map(|id| store.tasks_unassigned_of(*id))
+        .filter_map(|(_, _, id)| store.task(id))
+        .filter(|task| is_successor(task) && task.restart.attempts == 0)
+        .map(|task| task.id)
+        .collect()
+}
+
+/// Returns whether an update has created a task, and has not told it to start yet.
+pub(crate) fn is_successor(task: &Task) -> bool {
+    task.by_update && task.desired_state == TaskState::Ready
+}
+
+/// Stops the old tasks of those [`successors`] that have just got a node, unless their preparation has to be awaited.
+pub(crate) fn make_way(draft: &mut Draft<'_>, successors: &[TaskId]) {
+    let store = &draft.store;
+    let tasks = successors.iter().filter_map(|id| store.task(*id));
+    let placed = Vec::from_iter(tasks.filter(|task| is_placed(task)));
+
+    let mut leaving = Vec::new();
+    for tasks in placed.chunk_by(|one, other| one.service_id == other.service_id) {
+        let Some(service) = store.service(tasks[0].service_id) else {
+            continue;
+        };
+        let is_due = order(service) == UpdateOrder::StopFirst && is_image_proven(store, service);
+        for task in tasks {
+            if let Some(old) = predecessor(store, task)
+                && task.spec_version == service.spec_version
+                && (!is_serving(old) || is_due && store.tie_of(old).is_none())
+            {
+                leaving.push(Arc::clone(old));
+            }
+        }
+    }
+
+    for old in leaving {
+        draft.set_desired(&old, TaskState::Shutdown);
+    }
+}
 
 /// Returns whether a node has been able to prepare a container with the service's image.
-pub(crate) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
+fn is_image_proven(store: &Store, service: &Service) -> bool {
     let image = &service.spec.task.container.image;
-    tasks.iter().any(|task| {
+    store.tasks_of_service(service.id).any(|task| {
         let is_prepared = (TaskState::Ready..=TaskState::Running).contains(&task.status.state);
         // Nodes may have deleted the image of an older version.
         let has_run =
@@ -37,68 +126,59 @@ pub(crate) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
     })
 }
 
-/// Returns whether nodes have tried to get the service's image, and none has succeeded.
-fn is_image_missing(draft: &Draft<'_>, service: &Service) -> bool {
-    let tasks: Vec<_> = draft.store.tasks_of_service(service.id).cloned().collect();
-    let mut current = tasks
-        .iter()
-        .filter(|task| task.spec_version == service.spec_version);
-    current.any(|task| task.status.lacks_image()) && !is_image_proven(service, &tasks)
-}
-
-/// Lets the new task of a slot take over from the old one that a stop-first update has kept: stops the old
-/// task if the new one is prepared, or waits for the resources of the old one. Returns whether the new
-/// task has to wait longer. `is_missing` remembers for all slots whether the image is missing.
-pub(crate) fn keeps_old_task(
+/// Stops the old task of a slot if the new one can take over. Otherwise returns the tasks that must not start yet.
+pub(crate) fn held_back(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
     slot: &[Arc<Task>],
-    is_missing: &mut Option<bool>,
-) -> bool {
-    // A task without a node may be from before the order was changed from start-first.
+) -> Vec<TaskId> {
     let is_waiting = |task: &Arc<Task>| {
-        let has_no_node = task.status.state < TaskState::Assigned;
-        is_alive(task) && (task.desired_state == TaskState::Ready || has_no_node)
+        is_alive(task) && (task.desired_state == TaskState::Ready || !is_placed(task))
     };
-    if slot.len() < 2
-        || !slot.iter().any(is_waiting)
-        || service.update_status.is_none()
-        || order(service) == UpdateOrder::StartFirst && !has_takeover(slot)
-    {
-        return false;
-    }
-    let (old, new) = Freshness::new(service).split(&draft.store, slot, is_alive);
-    if !old.iter().any(|task| is_serving(task)) {
-        return false;
+    if slot.len() < 2 || !slot.iter().any(is_waiting) || service.update_status.is_none() {
+        return Vec::new();
     }
 
-    // If the stop would make room at a home, the scheduler has placed the new task there already.
-    let needs_room = |task: &&Arc<Task>| {
-        task.status.state < TaskState::Assigned
-            && !task.status.error.is_empty()
-            && draft.store.tie_of(task).is_none()
+    let (old, new) = Freshness::new(service).split(&draft.store, slot, is_alive);
+    let serves = old.iter().any(|task| is_serving(task));
+    let stops_first = order(service) == UpdateOrder::StopFirst;
+    let may_overlap = !stops_first && serves && !has_takeover(slot);
+    if may_overlap || old.is_empty() || !serves && !new.iter().any(|task| is_new_attempt(task)) {
+        return Vec::new();
+    }
+
+    // After a change of the order from start-first, only a prepared task can take over the room of the old one.
+    let is_stale =
+        |task: &&&Arc<Task>| task.desired_state == TaskState::Running && !is_placed(task);
+    if let Some(task) = new.iter().find(is_stale).filter(|_| stops_first) {
+        draft.set_desired(task, TaskState::Shutdown);
+    }
+
+    let can_take_over = |task: &&Arc<Task>| {
+        task.status.state >= TaskState::Ready
+            || !serves && is_placed(task)
+            || stops_first && lacks_only_address(&draft.store, task, draft.now)
     };
-    let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
-    let can_go_on = is_prepared
-        || order(service) == UpdateOrder::StopFirst
-            && new.iter().any(needs_room)
-            && old
-                .iter()
-                .any(|task| has_platform(draft, service, task.node_id))
-            && !*is_missing.get_or_insert_with(|| is_image_missing(draft, service));
     // A restart delay keeps the new task from starting.
     let start = new.iter().map(|task| task.not_before).max();
     let start = start.unwrap_or(Timestamp::ZERO);
-    if !can_go_on || start > draft.now {
-        if let Some(task) = new.first().filter(|_| start > draft.now) {
-            draft.wake(Due::Slot(SlotKey::of(task)), start);
+    if start <= draft.now && new.iter().any(can_take_over) {
+        for task in old {
+            draft.set_desired(task, TaskState::Shutdown);
         }
-        return true;
+        return Vec::new();
     }
-    for task in old {
-        draft.set_desired(task, TaskState::Shutdown);
+
+    if let Some(task) = new.first().filter(|_| start > draft.now) {
+        draft.wake(Due::Slot(SlotKey::of(task)), start);
     }
-    false
+    // An old task that is being restarted may start.
+    let held = new.iter().chain(old.iter().filter(|_| serves));
+    held.map(|task| task.id).collect()
+}
+
+fn is_new_attempt(task: &Task) -> bool {
+    task.by_update && (task.desired_state == TaskState::Ready || !is_placed(task))
 }
 
 /// Returns whether a prepared task may have to take over a port of the running one.
@@ -111,53 +191,21 @@ fn has_takeover(slot: &[Arc<Task>]) -> bool {
     })
 }
 
-/// Returns whether the service's image is for the platform of a node. Otherwise a stop there makes no room.
-pub(super) fn has_platform(draft: &Draft<'_>, service: &Service, node: Option<NodeId>) -> bool {
-    let node = node.and_then(|id| draft.store.node(id));
-    node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node))
-}
-
-/// Creates a task with the new spec in a slot. All other tasks stop, except the oldest running one if
-/// it has to serve until the new one is running (start-first) or prepared (stop-first with an image that
-/// is not proven).
-pub(crate) fn replace(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    key: SlotKey,
-    order: UpdateOrder,
-    is_proven: bool,
-) {
-    let slot = tasks_in(&draft.store, key);
-    let serving = slot.iter().filter(|task| is_serving(task));
-    // What other nodes have proven does not hold for a node of another platform.
-    let fits = |task: &Arc<Task>| has_platform(draft, service, task.node_id);
-    // A leader of release 485eb5d would start a prepared task while the old one is still running.
-    let is_proven =
-        !draft.store.allows(Feature::PreparedUpdates) || is_proven && serving.clone().all(fits);
-    // The new task of a slot with a home has only one node, which may have no room for it.
-    let has_home = serving
-        .clone()
-        .any(|task| draft.store.tie_of(task).is_some());
-    let kept = match order {
-        UpdateOrder::StopFirst if is_proven && !has_home => None,
-        UpdateOrder::StopFirst | UpdateOrder::StartFirst => {
-            serving.min_by_key(|task| (task.spec_version, task.meta.created_at, task.id))
-        }
+/// Returns whether a task waits for an address that its predecessor holds, and would get a node after that.
+fn lacks_only_address(store: &Store, task: &Task, now: Timestamp) -> bool {
+    let lacks_address = task.status.cause() == Some(Cause::NoAddress)
+        || !store.allows(Feature::Growth) && task.status.state == TaskState::New;
+    let Some(old) = predecessor(store, task).filter(|_| lacks_address && is_unplaced(task)) else {
+        return false;
     };
-    for task in slot
-        .iter()
-        .filter(|task| is_runnable(task) && kept.is_none_or(|kept| kept.id != task.id))
-    {
-        draft.set_desired(task, TaskState::Shutdown);
-    }
 
-    let shares_port = draft.store.allows(Feature::PreparedUpdates)
-        && kept.is_some_and(|old| holds_host_port(old, &service.endpoint.ports));
-    let slot = tasks_in(&draft.store, key);
-    let desired = match order {
-        UpdateOrder::StartFirst if shares_port => TaskState::Ready,
-        UpdateOrder::StopFirst if kept.is_some() => TaskState::Ready,
-        UpdateOrder::StopFirst | UpdateOrder::StartFirst => TaskState::Running,
-    };
-    fill(draft, service, key, &slot, desired, Origin::Update);
+    let mesh = store
+        .ingress_network()
+        .filter(|_| uses_ingress(&task.ports));
+    let networks = task.spec.networks.iter().map(|one| one.target);
+    networks
+        .chain(mesh.map(|mesh| mesh.id))
+        .all(|id| old.networks.iter().any(|held| held.network == id))
+        && store.tie_of(task).is_none()
+        && scheduler::fits_after(store, task, old, now)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::spec::FailureAction;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::queue::missing_canaries;
@@ -14,7 +15,7 @@ use crate::change::ServicePatch;
 use crate::direction::{has_failed, is_going_back, wanted_canaries};
 use crate::draft::Draft;
 use crate::revision::{self, Rollback};
-use crate::slot::{Slots, is_runnable};
+use crate::slot::{Slots, is_alive, is_runnable};
 
 const IN_PROGRESS: &str = "update in progress";
 
@@ -199,6 +200,7 @@ pub(crate) fn conclude(
         missing_canaries(service, states).is_some_and(|missing| missing == 0 || !has_more);
     let may_end = !needs_promotion && status.hold != Some(Hold::User);
 
+    let is_watching = is_watching || awaits_first_tasks(&status, states);
     if may_end && !is_watching && !has_more && !is_resting {
         // The completion drops the proven spec, which a task of this plan may still need.
         let mut tasks = states.iter().flat_map(|state| state.tasks);
@@ -223,6 +225,25 @@ pub(crate) fn conclude(
         return Arc::clone(service);
     }
     set_status(draft, service, status)
+}
+
+/// Returns whether an update has found no old task, and the tasks with its spec are still starting.
+fn awaits_first_tasks(status: &UpdateStatus, states: &[SlotState<'_>]) -> bool {
+    let is_starting = |task: &Arc<Task>| is_alive(task) && task.status.state < TaskState::Running;
+    status.total_slots == 0
+        && status.state == UpdateState::Updating
+        && states.iter().flat_map(|state| state.tasks).any(is_starting)
+}
+
+/// Returns the status of an update that arrives before the service has its first tasks. No old task would begin it,
+/// but clients wait for its completion.
+pub(crate) fn without_old_tasks(now: Timestamp) -> UpdateStatus {
+    UpdateStatus {
+        started_at: now,
+        message: IN_PROGRESS.to_owned(),
+        is_promoted: true,
+        ..UpdateStatus::default()
+    }
 }
 
 fn canary_message(service: &Service, status: &UpdateStatus) -> String {

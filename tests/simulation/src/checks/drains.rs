@@ -46,7 +46,7 @@ impl Drains {
 }
 
 /// Returns the healthy task that this change has told to stop.
-fn stopped(event: &Event) -> Option<&Arc<Task>> {
+pub(super) fn stopped(event: &Event) -> Option<&Arc<Task>> {
     let (Some(Object::Task(before)), Some(Object::Task(task))) = (&event.before, &event.after)
     else {
         return None;

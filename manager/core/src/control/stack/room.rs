@@ -2,8 +2,8 @@
 //!
 //! ## Design notes
 //! The real planners place the tasks in a copy of the store, from which the outdated tasks are gone. So the answer
-//! concerns the end of the deployment, and not the room that a start-first update needs on its way. Each job is placed
-//! alone, because a migration releases its resources before the application needs them.
+//! concerns the end of the deployment. Each job is placed alone, because a migration releases its resources before the
+//! application needs them. A second copy keeps the outdated tasks, and shows which updates would wait at their first step.
 //!
 //! Only [`MOST_NEW_TASKS`] are placed. The tasks of a service are alike, so if one of them finds no room, neither do
 //! those that were left out.
@@ -22,6 +22,7 @@ use crate::change::{Change, Object, ObjectKey};
 use crate::reconcile::{Dirty, plan_all};
 use crate::slot::{is_runnable, is_up_to_date};
 use crate::store::Store;
+use crate::update::blocked_task;
 
 /// Each placed task takes more than a kilobyte, and a file may ask for a million by mistake.
 const MOST_NEW_TASKS: u64 = 10_000;
@@ -38,7 +39,7 @@ pub struct Shortage {
 pub(super) struct Room {
     /// By the name of the service.
     pub(super) shortages: BTreeMap<String, Shortage>,
-    /// Name the services for which the answer is incomplete.
+    /// Name the services whose update would wait, and those for which the answer is incomplete.
     pub(super) warnings: Vec<String>,
 }
 
@@ -91,7 +92,50 @@ pub(super) fn measure(
             }
         }
     }
+    room.warnings
+        .extend(waiting_updates(after, &lasting, dirty, ids, now)?);
     Ok(room)
+}
+
+/// Returns a warning for each service whose first new tasks would find no node.
+fn waiting_updates(
+    after: &Store,
+    services: &[Arc<Service>],
+    mut dirty: Dirty,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<Vec<String>, Failure> {
+    let is_outdated = |service: &&Arc<Service>| {
+        let mut tasks = after.tasks_of_service(service.id);
+        tasks.any(|task| is_runnable(task) && !is_up_to_date(after, task, service))
+    };
+    let updated = Vec::from_iter(services.iter().filter(is_outdated).cloned());
+    if updated.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut store = after.clone();
+    for removed in after.services().filter(|service| service.pending_delete) {
+        for task in after.tasks_of_service(removed.id) {
+            store.apply_scratch(now, &Change::delete(ObjectKey::Task(task.id)))?;
+        }
+    }
+    omit_tasks(&mut store, &updated, now)?;
+    dirty.services = updated.iter().map(|service| service.id).collect();
+    // The second pass stops the old tasks whose addresses are needed.
+    for _ in 0..2 {
+        let plan = plan_all(&store, &dirty, now, ids);
+        store.apply(store.version() + 1, now, &plan.changes)?;
+    }
+
+    let warning = |id: &ServiceId| {
+        let task = blocked_task(&store, store.service(*id)?)?;
+        Some(format!(
+            "service {}: its update would wait, and keep the old tasks: {}",
+            task.service_name, task.status.error
+        ))
+    };
+    Ok(dirty.services.iter().filter_map(warning).collect())
 }
 
 /// Shrinks the largest services until few enough tasks are new. Returns how many tasks each one has lost.

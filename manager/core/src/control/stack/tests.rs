@@ -264,6 +264,32 @@ fn a_plan_counts_the_room_that_the_deployment_releases() {
 }
 
 #[test]
+fn a_plan_warns_of_an_update_that_would_wait() {
+    for mode in [ServiceMode::Replicated { replicas: 2 }, ServiceMode::Global] {
+        let mut request = shop("one");
+        request.services[0].spec.mode = mode;
+        web(&mut request).resources.reservations.memory_bytes = 5 << 30;
+        let mut world = deployed(&request);
+        let mut warnings = |request: &StackRequest| look(&mut world, request).warnings.join("\n");
+
+        web(&mut request).container.image = "web:2".into();
+        assert_eq!(warnings(&request), "");
+
+        let mut overlapping = request.clone();
+        let update = overlapping.services[0].spec.update.get_or_insert_default();
+        update.order = shoal_proto::spec::UpdateOrder::StartFirst;
+        web(&mut request).placement.constraints = vec!["node.labels.disk==sdd".into()];
+        for (request, cause) in [(overlapping, "insufficient memory"), (request, "sdd")] {
+            let said = warnings(&request);
+            assert!(
+                said.contains("would wait") && said.contains(cause),
+                "{said}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_plan_of_a_million_replicas_places_few_and_counts_all() {
     let large = |name, replicas| {
         member(with_task(replicated(name, replicas), |task| {
