@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use shoal_kit::reason::describe;
 use shoal_manager_core::change::ObjectKey;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
-use shoal_manager_core::revision;
+use shoal_manager_core::{retention_floors, revision};
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -310,6 +310,12 @@ impl Inner {
 
             retire_tokens(&state.store, &mut changes);
             revision::attribute(&state.store, &mut changes, &forwarded.author, context.now);
+            retention_floors::note(
+                &state.store,
+                &forwarded.request,
+                &forwarded.author,
+                &mut changes,
+            );
 
             // Reports can be repeated safely, and there are too many of them to remember their ids.
             let remembered = !matches!(*forwarded.request, ControlRequest::Report(_));

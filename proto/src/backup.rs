@@ -84,6 +84,38 @@ impl Retention {
             months,
         })
     }
+
+    /// Returns whether this retention keeps every backup that `other` keeps.
+    pub fn covers(self, other: Self) -> bool {
+        self.implied().at_least(other) == self.implied()
+    }
+
+    /// Returns the retention that keeps the backups of both.
+    pub fn at_least(self, other: Self) -> Self {
+        self.each(other, u16::max)
+    }
+
+    /// Returns the longest retention that both cover.
+    pub fn at_most(self, other: Self) -> Self {
+        self.implied().each(other.implied(), u16::min)
+    }
+
+    /// The last backups of days include those of their weeks and months.
+    fn implied(self) -> Self {
+        self.at_least(Self {
+            days: 0,
+            weeks: self.days.div_ceil(7),
+            months: self.days.div_ceil(31),
+        })
+    }
+
+    fn each(self, other: Self, choose: fn(u16, u16) -> u16) -> Self {
+        Self {
+            days: choose(self.days, other.days),
+            weeks: choose(self.weeks, other.weeks),
+            months: choose(self.months, other.months),
+        }
+    }
 }
 
 impl fmt::Display for Retention {

@@ -3,13 +3,14 @@
 //! ## Adding a setting
 //! 1. Add its field to `spec/service.rs` or `spec/cluster.rs`. The codec must omit the default.
 //! 2. Add its row to `extension/service.rs` or `extension/cluster.rs`. The row names a `Feature` of
-//!    the unreleased level; a new feature goes into `level.rs`.
-//! 3. For a service, decide who may change the field, in `deploy/operations/src/rights/change.rs`.
-//! 4. Set the field in the sample of `manager/core/src/store/newer/bytes.rs`.
-//! 5. Run the tests of `shoal-manager-core` and `shoal-cli` with `SHOAL_BLESS=1`. They write the
+//!    the unreleased level; a new feature goes into `level.rs`. It also says whether the value is
+//!    secret, and what a deployer may set.
+//! 3. Set the field in the sample of `manager/core/src/store/newer/bytes.rs`.
+//! 4. Run the tests of `shoal-manager-core` and `shoal-cli` with `SHOAL_BLESS=1`. They write the
 //!    bytes of the level and `deploy/docs/reference/settings.md`.
 //!
-//! The flag, its help, the level check, the reset below the level and the renaming follow from the row.
+//! The flag, its help, the level check, the reset below the level, the renaming, the hiding, the rights and the
+//! warning about a misplaced label follow from the row.
 //!
 //! ## Design notes
 //! The stock CLI drops unknown JSON fields when it updates an object. So such a setting travels as the label
@@ -20,6 +21,7 @@ pub mod backups;
 mod cluster;
 pub mod host;
 pub mod images;
+mod misplaced;
 pub mod ports;
 pub mod routes;
 mod row;
@@ -27,5 +29,6 @@ mod service;
 
 // With globs, the label of a new row needs no entry here.
 pub use self::cluster::*;
-pub use self::row::{Below, Extended, Extension, Flag, Group, OldLabel};
+pub use self::misplaced::{misplaced, repeated};
+pub use self::row::{Allowed, Below, Extended, Extension, Flag, Group, HIDDEN, OldLabel};
 pub use self::service::*;

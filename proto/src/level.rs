@@ -116,7 +116,7 @@ pub enum Feature {
     BlockedUpdates,
     /// An imported service keeps the tasks that had ended in Docker from starting.
     EndedTasks,
-    /// Services store the retention of backups that an admin has set.
+    /// The cluster stores the retention of backups that an admin has set for a service.
     RetentionFloors,
     /// The password of a backup target can change.
     PasswordChanges,

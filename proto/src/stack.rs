@@ -14,6 +14,9 @@ use crate::time::Timestamp;
 pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
 /// Label of a later version of a secret or config, with the name that the stack's file gives it.
 pub const VERSION_OF_LABEL: &str = "shoal.stack.version-of";
+/// Label of a service with the keys that the lists of labels in its file repeat, separated by commas. Only the client
+/// reads the file, so `doctor` needs this note. Older releases would warn of a name that begins with `shoal.`.
+pub const REPEATED_LABEL: &str = "io.shoal.repeated-labels";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -11,6 +11,7 @@ use shoal_engine::container::OutputKind;
 use shoal_engine::image::digest::Hasher;
 use shoal_engine::model::{ExecCreate, ExecStart};
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::extension::HIDDEN;
 use shoal_proto::extension::backups::BACKUP_COMMAND;
 use shoal_proto::id::{ImageNameId, TaskId};
 use shoal_proto::spec::RegistryAuth;
@@ -98,9 +99,10 @@ pub(crate) async fn of_command(
         (_, Some(code)) => format!("has exited with {code}"),
         (_, None) => "has closed its output without ending".to_owned(),
     };
+    // Viewers see the failure, and a shell quotes a command that it cannot run.
     Err(Failure::conflict(format!(
         "{BACKUP_COMMAND} {fact}{}",
-        errors.after_colon()
+        errors.after_colon().replace(command, HIDDEN)
     )))
 }
 

@@ -5,6 +5,8 @@ mod scalar;
 
 use std::fmt::Display;
 
+use shoal_proto::extension::repeated;
+
 use crate::diagnostic::{Diagnostic, Result, suggestion};
 use crate::model::{Document, Service};
 use crate::node::{Node, Tag, Value};
@@ -279,15 +281,21 @@ impl Canonical<'_> {
 
     /// Converts a list of `NAME=VALUE` to a mapping.
     fn pairs(&mut self, list: &mut Node) -> Result<Value> {
+        let has_labels = self.path.last().is_some_and(|key| key == "labels");
         let mut pairs = Node::from(Value::EMPTY_MAP);
         for item in self.list(list, &Shape::Text)? {
             let text = item.text().unwrap_or_default();
-            match text.split_once('=') {
-                Some((name, value)) => pairs.set(&[name], item.with(value.into())),
+            let (name, mut value) = match text.split_once('=') {
+                Some((name, value)) => (name, item.with(value.into())),
                 // An item such as `${DEBUG:+LEVEL=debug}` may be empty on purpose.
-                None if text.is_empty() => {}
-                None => pairs.set(&[text], item.with(Value::Null)),
+                None if text.is_empty() => continue,
+                None => (text, item.with(Value::Null)),
+            };
+            if has_labels && pairs.get(name).is_some() {
+                value.is_repeated = true;
+                self.warn(&item, &repeated(name));
             }
+            pairs.set(&[name], value);
         }
         Ok(pairs.value)
     }

@@ -13,6 +13,8 @@ pub(crate) struct Node {
     /// The text in the file, where the value does not tell it: a number such as `1.10`, the key `<<`
     /// without quotes, or an empty name that has got its default.
     pub(crate) spelling: Option<Box<str>>,
+    /// Whether the value has displaced an earlier one in the same list of labels.
+    pub(crate) is_repeated: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]

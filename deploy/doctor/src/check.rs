@@ -30,7 +30,7 @@ impl Check {
 }
 
 /// The checks whose cures stop tasks: by a new spec, a move of a volume, a reboot, or a new membership.
-const RESTARTING: [Check; 13] = [
+const RESTARTING: [Check; 14] = [
     KERNEL_VERSION,
     KERNEL_FEATURE,
     KERNEL_OPTION,
@@ -39,6 +39,7 @@ const RESTARTING: [Check; 13] = [
     VOLUME_LEFT,
     VOLUME_MOVE,
     BACKUP_NODE,
+    SERVICE_LABEL,
     SERVICE_LOGS,
     SERVICE_PRIVILEGED,
     SERVICE_SOCKET,
@@ -197,6 +198,10 @@ checks! {
         "the certificate of a host is still valid, but was not renewed: remove the cause first";
 
     // Services
+    SERVICE_LABEL = "service-label", Warning,
+        "a setting has no effect, because it is a label of the service's containers";
+    SERVICE_REPEATED_LABEL = "service-repeated-label", Warning,
+        "a list in the stack's file repeats a label, and only the last value counts";
     SERVICE_LOGS = "service-logs", Warning,
         "the logs of a service can fill the disk";
     SERVICE_VOLUME = "service-volume", Warning,

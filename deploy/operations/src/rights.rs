@@ -9,9 +9,10 @@ pub mod confinement;
 pub mod ownership;
 mod ports;
 mod routes;
+mod settings;
 #[cfg(test)]
 mod testing;
 
 pub use caller::Caller;
 pub use change::inherits_login;
-pub(crate) use change::{check_backup, check_change, check_volume};
+pub(crate) use change::{check_backup, check_change, check_output, check_volume};

@@ -50,6 +50,7 @@ mod reclaim;
 pub mod reconcile;
 pub mod recovery;
 mod restart;
+pub mod retention_floors;
 pub mod revision;
 mod rollout;
 pub mod routes;

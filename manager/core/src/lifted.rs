@@ -11,8 +11,9 @@ const LONGEST_VALUE: usize = 200;
 
 pub(crate) fn warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    for label in ServiceSpec::extensions().map(|one| one.label) {
-        let Some(value) = old.labels.get(label) else {
+    for row in ServiceSpec::extensions() {
+        let label = row.label;
+        let Some(value) = old.labels.get(label).map(|value| row.quotable(value)) else {
             continue;
         };
         // This label may stay for some ports, and yet lose the entries of others.
@@ -87,6 +88,13 @@ mod tests {
 
         assert!(warnings(&plain, &required).is_empty());
         assert!(warnings(&required, &labelled(VOLUME_AFFINITY, "none")).is_empty());
+    }
+
+    #[test]
+    fn a_secret_value_is_not_quoted() {
+        let old = labelled("shoal.backup-command", "dump -phunter2");
+        let said = warnings(&old, &replicated("db", 1)).concat();
+        assert!(said.contains("command=<hidden> is lifted"), "{said}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::row::{Below, Extension, Flag, Group, OldLabel, parse_duration};
+use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel, parse_duration};
 use crate::backup::Retention;
 use crate::level::Feature;
 use crate::spec::ServiceSpec;
@@ -29,6 +29,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "offsite",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.target, text),
             reset: |spec| spec.backup.target = None,
         },
@@ -40,6 +42,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "that of the target",
             example: "0 * * * *",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.schedule, text),
             reset: |spec| spec.backup.schedule = None,
         },
@@ -51,6 +55,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "that of the target",
             example: "14d,12m",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::NoShorterRetention,
             set: |spec, text| Retention::parse(text).map(|keep| spec.backup.keep = Some(keep)),
             reset: |spec| spec.backup.keep = None,
         },
@@ -62,6 +68,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "pg_dumpall -U postgres",
             below: BELOW,
+            is_secret: true,
+            deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.command, text),
             reset: |spec| spec.backup.command = None,
         },
@@ -73,6 +81,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "5s",
             example: "20s",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_pause,
             reset: |spec| spec.backup.pause = None,
         },
@@ -84,6 +94,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "0",
             example: "1",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_copies,
             reset: |spec| spec.backup.copies = 0,
         },
@@ -95,6 +107,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "15m",
             example: "1m",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_copy_period,
             reset: |spec| spec.backup.copy_period = None,
         },

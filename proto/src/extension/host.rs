@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::row::{Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
 use crate::bandwidth::Bandwidth;
 use crate::level::Feature;
 use crate::spec::{
@@ -29,7 +29,7 @@ pub const DEVICE_WRITE_IOPS: &str = "shoal.device-write-iops";
 pub const LIMIT_BANDWIDTH: &str = "shoal.limit-bandwidth";
 
 /// The settings of a service that change its containers.
-pub const GROUP: Group<ServiceSpec> = Group {
+pub(super) const GROUP: Group<ServiceSpec> = Group {
     heading: "Devices and privileges",
     rows: &[
         Extension {
@@ -40,6 +40,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "false",
             example: "true",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| set(spec, |host| &mut host.privileged, boolean::parse(text)?),
             reset: |spec| reset(spec, |host| &mut host.privileged),
         },
@@ -51,6 +53,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "no-new-privileges",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Only("no-new-privileges", only_confines),
             set: |spec, text| {
                 set(
                     spec,
@@ -68,6 +72,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/fuse",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| set(spec, |host| &mut host.devices, list(text, device)?),
             reset: |spec| reset(spec, |host| &mut host.devices),
         },
@@ -80,6 +86,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "all",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_gpus,
             reset: |spec| reset(spec, |host| &mut host.gpus),
         },
@@ -91,6 +99,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "the node's",
             example: "256m",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.shm_size_bytes, signed_bytes(text)?),
             reset: |spec| reset(spec, |host| &mut host.shm_size_bytes),
         },
@@ -102,6 +112,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "200",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.io_weight, weight(text)?),
             reset: |spec| reset(spec, |host| &mut host.io_weight),
         },
@@ -113,6 +125,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/sda:200",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.io_weights, per_disk(text, weight)?),
             reset: |spec| reset(spec, |host| &mut host.io_weights),
         },
@@ -124,6 +138,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/sda:1mb",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.read_bps, per_disk(text, bytes)?),
             reset: |spec| reset(spec, |host| &mut host.read_bps),
         },
@@ -135,6 +151,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/sda:1mb",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.write_bps, per_disk(text, bytes)?),
             reset: |spec| reset(spec, |host| &mut host.write_bps),
         },
@@ -146,6 +164,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/sda:100",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| {
                 set(
                     spec,
@@ -163,6 +183,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "/dev/sda:100",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| {
                 set(
                     spec,
@@ -180,6 +202,8 @@ pub const GROUP: Group<ServiceSpec> = Group {
             default: "none",
             example: "10mbit",
             below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_bandwidth,
             reset: |spec| reset(spec, |host| &mut host.bandwidth),
         },
@@ -209,6 +233,16 @@ pub(super) fn set_service_privileges(spec: &mut ClusterSpec, text: &str) -> Opti
         _ => return None,
     });
     Some(())
+}
+
+/// Returns whether no security option loosens the confinement of the containers.
+fn only_confines(spec: &ServiceSpec) -> bool {
+    let harmless = [
+        SecurityOption::NoNewPrivileges(true),
+        SecurityOption::WritableCgroups(false),
+    ];
+    let host = spec.task.container.host.as_deref();
+    host.is_none_or(|host| host.security.iter().all(|one| harmless.contains(one)))
 }
 
 type Field<T> = fn(&mut HostOptions) -> &mut T;

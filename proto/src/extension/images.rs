@@ -1,6 +1,6 @@
 //! The settings of the cluster's image policy. An empty value removes a rule.
 
-use super::row::{Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
 use crate::level::Feature;
 use crate::spec::{ClusterSpec, Enforcement, ImagePolicy};
 
@@ -21,6 +21,8 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             default: "off",
             example: "refuse",
             below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_enforcement,
             reset: |spec| spec.image_policy.enforcement = Enforcement::Off,
         },
@@ -32,6 +34,8 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             default: "all",
             example: "local",
             below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_registries,
             reset: |spec| spec.image_policy.registries.clear(),
         },
@@ -43,6 +47,8 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             default: "none",
             example: "a2V5",
             below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_keys,
             reset: |spec| spec.image_policy.keys.clear(),
         },
@@ -54,6 +60,8 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             default: "no scan",
             example: "medium",
             below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_max_severity,
             reset: |spec| spec.image_policy.max_severity = None,
         },
@@ -65,6 +73,8 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             default: "none",
             example: "CVE-2024-3094=2030-01-31",
             below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_exceptions,
             reset: |spec| spec.image_policy.exceptions.clear(),
         },

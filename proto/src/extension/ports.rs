@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::row::{Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
 use crate::level::Feature;
 use crate::spec::{PortConfig, PortScope, Protocol, PublishMode, ServiceSpec};
 
@@ -20,6 +20,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "hide",
             example: "keep",
             below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_client_address,
             reset: |spec| ports_of(spec).for_each(|port| port.keeps_client_address = false),
         },
@@ -33,6 +35,8 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             default: "all addresses",
             example: "eth1",
             below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_publish_on,
             reset: |spec| ports_of(spec).for_each(|port| port.scopes.clear()),
         },

@@ -1,6 +1,6 @@
 //! Settings of routes, of their certificates, and of the decisions that follow from requests.
 
-use super::row::{Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
 use crate::autoscale::{Bounds, Target};
 use crate::boolean;
 use crate::level::Feature;
@@ -38,6 +38,8 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             default: "none",
             example: "shop.example.com:8080",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::GrantedHosts,
             set: |spec, text| parse_routes(text).ok().map(|routes| spec.routes = routes),
             reset: |spec| spec.routes.clear(),
         },
@@ -49,6 +51,8 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             default: "manual",
             example: "auto",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: |spec, text| either(text, "auto", "manual").map(|is| spec.promotes_itself = is),
             reset: |spec| spec.promotes_itself = false,
         },
@@ -60,6 +64,8 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             default: "none",
             example: "2-10",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_bounds,
             reset: |spec| spec.autoscale.bounds = None,
         },
@@ -71,6 +77,8 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             default: "70 % of the task's processors",
             example: "requests=20",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Any,
             set: set_target,
             reset: |spec| spec.autoscale.target = None,
         },
@@ -88,6 +96,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "all",
             example: "node.labels.edge==true",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| list(text, "all", word).map(|all| spec.routing.nodes = all),
             reset: |spec| spec.routing.nodes.clear(),
         },
@@ -99,6 +109,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "always",
             example: "none",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| {
                 either(text, "none", "always").map(|is| spec.routing.allows_clear = is)
             },
@@ -112,6 +124,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "none",
             example: "10.1.0.0/16",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| {
                 list(text, "none", subnet).map(|all| spec.routing.trusted_proxies = all)
             },
@@ -125,6 +139,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "none",
             example: "example.com",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| list(text, "none", host).map(|all| spec.routing.shared_hosts = all),
             reset: |spec| spec.routing.shared_hosts.clear(),
         },
@@ -136,6 +152,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "false",
             example: "true",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| boolean::parse(text).map(|is| spec.routing.has_access_log = is),
             reset: |spec| spec.routing.has_access_log = false,
         },
@@ -147,6 +165,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "false",
             example: "true",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| boolean::parse(text).map(|is| spec.routing.acme.agrees_to_terms = is),
             reset: |spec| spec.routing.acme.agrees_to_terms = false,
         },
@@ -158,6 +178,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "none",
             example: "admin@example.com",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| optional(text, "@").map(|one| spec.routing.acme.email = one),
             reset: |spec| spec.routing.acme.email = None,
         },
@@ -169,6 +191,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "that of Let's Encrypt",
             example: "https://acme.example.com/directory",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: set_directory,
             reset: |spec| spec.routing.acme.directory = None,
         },
@@ -180,6 +204,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "none",
             example: "acme-root",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| optional(text, "").map(|one| spec.routing.acme.root = one),
             reset: |spec| spec.routing.acme.root = None,
         },
@@ -191,6 +217,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             default: "none",
             example: "acme-account",
             below: BELOW,
+            is_secret: false,
+            deployer: Allowed::Nothing,
             set: |spec, text| {
                 optional(text, "").map(|one| spec.routing.acme.external_account = one)
             },

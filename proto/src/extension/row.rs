@@ -7,6 +7,9 @@ use crate::error::Failure;
 use crate::level::{FIRST_LEVEL, Feature};
 use crate::spec::Labels;
 
+/// The text that stands for a value that its reader may not see.
+pub const HIDDEN: &str = "<hidden>";
+
 /// A setting of a spec of the type `S`.
 pub struct Extension<S> {
     pub label: &'static str,
@@ -19,10 +22,26 @@ pub struct Extension<S> {
     /// A valid value other than the default. Tests take it through the flag and through every level.
     pub example: &'static str,
     pub below: Below,
+    /// Whether the value may hold a password. Viewers then see [`HIDDEN`], and no message quotes the value.
+    pub is_secret: bool,
+    pub deployer: Allowed<S>,
     /// Sets the typed field. Returns `None` for an invalid value.
     pub(super) set: fn(&mut S, &str) -> Option<()>,
     /// Gives the typed field the value that the codec omits.
     pub(super) reset: fn(&mut S),
+}
+
+/// The values that a deployer may give a setting.
+pub enum Allowed<S> {
+    Any,
+    /// Only the default.
+    Nothing,
+    /// The values that pass the test. The text names them for users.
+    Only(&'static str, fn(&S) -> bool),
+    /// Routes for the hosts that an admin has granted.
+    GrantedHosts,
+    /// No retention that is shorter than that of the target, or than the one that an admin has set.
+    NoShorterRetention,
 }
 
 /// The form of the flag `--NAME`. The first text names the value in the help.
@@ -90,6 +109,11 @@ impl<S: Extended> Extension<S> {
         }
     }
 
+    /// Returns a value of the setting as a message may quote it.
+    pub const fn quotable<'a>(&self, value: &'a str) -> &'a str {
+        if self.is_secret { HIDDEN } else { value }
+    }
+
     /// Returns whether the spec gives the setting a duration with days or weeks, which release 0.3 refuses.
     pub fn has_days(&self, spec: &S) -> bool {
         let is_duration = self.flag == Flag::Duration
@@ -121,6 +145,12 @@ pub trait Extended: Clone + PartialEq + 'static {
         Self::GROUPS.iter().flat_map(|group| group.rows)
     }
 
+    /// Returns whether the value of a label is secret. A label that an upgrade has renamed stays so.
+    fn is_secret(label: &str) -> bool {
+        let label = label.strip_prefix("ignored.").unwrap_or(label);
+        Self::extensions().any(|row| row.is_secret && row.label == label)
+    }
+
     /// Returns the settings that a cluster of this level lacks.
     fn extensions_above(level: u32) -> impl Iterator<Item = &'static Extension<Self>> {
         Self::extensions().filter(move |row| row.level() > level)
@@ -140,6 +170,7 @@ pub trait Extended: Clone + PartialEq + 'static {
             {
                 let cause = Self::cause_of_refusal(label, &text);
                 let cause = cause.unwrap_or_else(|| format!("expected {values}"));
+                let text = row.quotable(&text);
                 return Err(Failure::invalid(format!(
                     "invalid value {text:?} of {label}: {cause}"
                 )));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
-use crate::backup::Target;
+use crate::backup::{Retention, Target};
 use crate::certificate::RouteKeys;
 use crate::id::{ClusterId, NodeId};
 use crate::level::Feature;
@@ -54,6 +54,10 @@ pub struct Cluster {
     pub first_level: u32,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backup_targets: BTreeMap<String, Target>,
+    /// The retentions that admins have set, by the service's name in lower case. They outlast their services, as the
+    /// backups do.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retention_floors: BTreeMap<String, Retention>,
     #[serde(skip_serializing_if = "RouteKeys::is_empty")]
     pub route_keys: RouteKeys,
 }

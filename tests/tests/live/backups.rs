@@ -12,6 +12,7 @@ use shoal_tests::command::{Process, command, run};
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::mounts::with_own_mounts;
 use shoal_tests::servers::backup_tool;
+use shoal_tests::users::{LISTENER, User};
 use shoal_tests::wait::until;
 
 use crate::volumes::{DESCRIBE, FILL, contains, inside, shoal, until_inside, until_said};
@@ -40,6 +41,58 @@ fn replaced_volume(lab: &Lab, host: &str) -> anyhow::Result<String> {
     let name = lab.ok(host, "volume ls -q -f label=shoal.replaced=shop_data")?;
     ensure!(name.starts_with("shop_data-replaced-"), "{name:?}");
     Ok(name)
+}
+
+fn only_an_admin_shortens_a_retention(lab: &Lab, deployer: &User) -> anyhow::Result<()> {
+    let update = |flags| deployer.shoal(&format!("service update -d {flags} shop_db"));
+    contains(
+        &update("--backup-keep 1d")?.refused()?,
+        &["at least 7d,4w,6m"],
+    )?;
+    shoal(lab, "service update -d --backup-keep 7d,4w,12m shop_db")?;
+    update("--backup-keep 7d,4w,24m")?.ok()?;
+    contains(
+        &update("--label-rm shoal.backup-keep")?.refused()?,
+        &["at least 7d,4w,12m"],
+    )
+}
+
+/// `shop_db` saves the output of `cat /data/rows`, and has a backup.
+fn the_command_and_its_output_follow_the_rights(lab: &Lab) -> anyhow::Result<()> {
+    let viewer = lab.user("m1", "guest", "--role viewer")?;
+    let deployer = lab.user("m1", "ci", "--role deployer --stack shop")?;
+    for line in [
+        "service inspect shop_db",
+        "service history --no-trunc shop_db",
+    ] {
+        let shown = viewer.shoal(line)?.ok()?;
+        ensure!(
+            shown.contains("backup-command") && !shown.contains("cat /data"),
+            "{shown}"
+        );
+    }
+    let flags = "--label-add a=1 --label-add a=2 --backup-command <hidden>";
+    let written = deployer.shoal(&format!("service update -d {flags} shop_db"))?;
+    contains(&written.err, &["a is repeated"])?;
+    written.ok()?;
+    let labels = shoal(lab, "service inspect -f {{.Spec.Labels}} shop_db")?;
+    contains(&labels, &["cat /data/rows"])?;
+
+    let plain = lab.own_cli("m1", "create -l shoal.backup=shelf page:1 true")?;
+    contains(&plain.err, &["shoal.backup has no effect on a container"])?;
+
+    // The backup decides, also after its service has gone.
+    let flags = "-l com.docker.stack.namespace=shop --stop-signal KILL --cap-add NET_ADMIN \
+        -l shoal.backup=shelf -l shoal.backup-command=hostname";
+    lab.service("m1", "shop_net", flags, &["sleep", "600"])?;
+    until(30, "the backup succeeds", || {
+        shoal(lab, "backup run shop_net").map(drop)
+    })?;
+    deployer.shoal("service rm shop_net shop_db")?.ok()?;
+    let restore =
+        |service| deployer.shoal(&format!("backup restore {service}.1.dump --as shop_copy"));
+    contains(&restore("shop_net")?.err, &["had access beyond its stack"])?;
+    restore("shop_db")?.ok().map(drop)
 }
 
 #[test]
@@ -77,6 +130,8 @@ fn a_deployer_backs_up_and_restores_its_own_volume() -> anyhow::Result<()> {
         fs::read_to_string(format!("{}/m1/daemon.log", lab.dir()))?,
     ];
     ensure!(!shown.concat().contains(PASSWORD));
+
+    only_an_admin_shortens_a_retention(&lab, &deployer)?;
 
     // Without data, a run fails, and the good backup stays the newest.
     inside(&lab, "shop_db", "rm *")?;
@@ -119,7 +174,7 @@ fn a_deployer_backs_up_and_restores_its_own_volume() -> anyhow::Result<()> {
 #[test]
 fn a_schedule_saves_the_output_of_a_command_and_its_failure_is_a_problem() -> anyhow::Result<()> {
     let metrics = "--daemon-argument=--metrics-addr=127.0.0.1:9323";
-    let lab = Lab::up_with("backup-command", 1, 1, &[metrics])?;
+    let lab = Lab::up_with("backup-command", 1, 1, &[metrics, LISTENER])?;
     contains(
         &refused(&lab, "service create -d --backup shelf page:1")?,
         &["target shelf not found"],
@@ -178,6 +233,7 @@ fn a_schedule_saves_the_output_of_a_command_and_its_failure_is_a_problem() -> an
     contains(&page, &["shoal_backup_timestamp_seconds{"])?;
     shoal(&lab, "backup restore shop_db.1.dump --as copy --node m1")?;
     ensure!(fs::read_to_string(lab.volume_folder("m1", "copy")? + "dump")? == "begin\norders\n");
+    the_command_and_its_output_follow_the_rights(&lab)?;
     lab.down()
 }
 

@@ -1,15 +1,16 @@
 //! Removes the values that often hold passwords from the answers to viewers. A deployer sees those of its own stacks.
-//!
-//! Specs are destructured without `..`, so a new member does not compile until it is judged here.
 
-use shoal_api_types::{ClusterSpec, ContainerSpec, Labels, PayloadSpec, ServiceSpec, TaskSpec};
+mod values;
+
+use shoal_api_types::{ClusterSpec, Labels, PayloadSpec, ServiceSpec, TaskSpec};
+use shoal_engine::model::Filters;
 use shoal_manager_core::store::Store;
+use shoal_proto::extension::HIDDEN;
 use shoal_proto::id::ServiceId;
 
 use super::Caller;
 use super::ownership::{deploys, stack_of};
-
-const HIDDEN: &str = "<hidden>";
+use crate::error::ApiError;
 
 /// Returns whether the caller may see all values of the object with these labels.
 fn sees_values(caller: &Caller, labels: Option<&Labels>) -> bool {
@@ -34,19 +35,20 @@ pub(crate) fn sees_events(caller: &Caller, scope: &str) -> bool {
     caller.limits().is_none() || scope == "swarm"
 }
 
+/// Returns whether a service passes the filter `label`. A filter would otherwise confirm a guess of a hidden value.
+pub(crate) fn matches_labels(caller: &Caller, filters: &Filters, labels: &Labels) -> bool {
+    if !filters.contains("label") || sees_values(caller, Some(labels)) {
+        return filters.matches_labels("label", labels);
+    }
+
+    let mut shown = labels.clone();
+    values::hide(values::of_service_labels("Labels", &mut shown));
+    filters.matches_labels("label", &shown)
+}
+
 pub(crate) fn service(caller: &Caller, spec: &mut ServiceSpec) {
-    let ServiceSpec {
-        labels,
-        task_template,
-        name: _,
-        mode: _,
-        update_config: _,
-        rollback_config: _,
-        networks: _,
-        endpoint_spec: _,
-    } = spec;
-    if !sees_values(caller, Some(labels)) {
-        task_spec(task_template);
+    if !sees_values(caller, Some(&spec.labels)) {
+        values::hide(values::of_service(spec));
     }
 }
 
@@ -58,7 +60,7 @@ pub(crate) fn author(caller: &Caller, stack: Option<&str>, name: &str) -> String
 
 pub(crate) fn task(caller: &Caller, store: &Store, service: ServiceId, spec: &mut TaskSpec) {
     if !sees_values_of(caller, store, service) {
-        task_spec(spec);
+        values::hide(values::of_task(spec));
     }
 }
 
@@ -76,110 +78,37 @@ pub(crate) fn payload(caller: &Caller, spec: &mut PayloadSpec) {
 }
 
 pub(crate) fn cluster(caller: &Caller, spec: &mut ClusterSpec) {
-    let ClusterSpec {
-        ca_config,
-        task_defaults,
-        name: _,
-        labels: _,
-        orchestration: _,
-        raft: _,
-        dispatcher: _,
-        encryption_config: _,
-    } = spec;
-    if sees_values(caller, None) {
-        return;
-    }
-
-    // The address of an external CA may be all that is needed to get a certificate.
-    ca_config.external_cas.clear();
-    if let Some(driver) = &mut task_defaults.log_driver {
-        replace(driver.options.values_mut());
+    if !sees_values(caller, None) {
+        // The address of an external CA may be all that is needed to get a certificate.
+        spec.ca_config.external_cas.clear();
+        values::hide(values::of_cluster(spec));
     }
 }
 
-fn task_spec(spec: &mut TaskSpec) {
-    let TaskSpec {
-        container_spec,
-        log_driver,
-        plugin_spec: _,
-        network_attachment_spec: _,
-        resources: _,
-        restart_policy: _,
-        placement: _,
-        networks: _,
-        force_update: _,
-        runtime: _,
-    } = spec;
-    if let Some(driver) = log_driver {
-        replace(driver.options.values_mut());
-    }
-    if let Some(spec) = container_spec {
-        container(spec);
-    }
+/// Puts the values of `present` back where a client has sent a service as a viewer sees it.
+pub(crate) fn restore_service(
+    caller: &Caller,
+    spec: &mut ServiceSpec,
+    present: Option<ServiceSpec>,
+) -> Result<(), ApiError> {
+    // The rights are checked later, and an error before that may quote a value.
+    let mut present = present.filter(|present| sees_values(caller, Some(&present.labels)));
+    let known = present.as_mut().map(values::of_service).unwrap_or_default();
+    values::restore(values::of_service(spec), known)
 }
 
-fn container(spec: &mut ContainerSpec) {
-    let ContainerSpec {
-        env,
-        command,
-        args,
-        healthcheck,
-        mounts,
-        image: _,
-        labels: _,
-        hostname: _,
-        dir: _,
-        user: _,
-        groups: _,
-        privileges: _,
-        init: _,
-        stop_signal: _,
-        tty: _,
-        open_stdin: _,
-        read_only: _,
-        stop_grace_period: _,
-        hosts: _,
-        dns_config: _,
-        secrets: _,
-        configs: _,
-        isolation: _,
-        sysctls: _,
-        capability_add: _,
-        capability_drop: _,
-        ulimits: _,
-        oom_score_adj: _,
-    } = spec;
-
-    for entry in env {
-        if let Some((name, _)) = entry.split_once('=') {
-            *entry = format!("{name}={HIDDEN}");
-        }
-    }
-    replace(command.iter_mut().chain(args));
-
-    // The first word is the kind of the check, such as `CMD`.
-    let test = healthcheck
-        .iter_mut()
-        .flat_map(|check| check.test.iter_mut().flatten());
-    replace(test.skip(1));
-
-    let drivers = mounts
-        .iter_mut()
-        .filter_map(|mount| mount.volume_options.as_mut()?.driver_config.as_mut());
-    replace(
-        drivers
-            .filter_map(|driver| driver.options.as_mut())
-            .flat_map(Labels::values_mut),
-    );
-}
-
-fn replace<'a>(values: impl Iterator<Item = &'a mut String>) {
-    values.for_each(|value| HIDDEN.clone_into(value));
+/// Puts the values of `present` back where an admin has sent the settings as a viewer sees them.
+pub(crate) fn restore_cluster(
+    spec: &mut ClusterSpec,
+    mut present: ClusterSpec,
+) -> Result<(), ApiError> {
+    values::restore(values::of_cluster(spec), values::of_cluster(&mut present))
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use shoal_proto::extension::backups::BACKUP_COMMAND;
 
     use super::*;
     use crate::access::testing::{callers, member_of};
@@ -204,28 +133,84 @@ mod tests {
         assert_eq!(shown(None, ""), ["", "", ""]);
     }
 
-    #[test]
-    fn only_admins_and_the_own_deployer_see_values() {
+    /// Returns a service with a password in each secret place.
+    fn of(stack: &str) -> serde_json::Value {
         let driver = json!({"Name": "x", "Options": {"o": "hunter2"}});
         let container = json!({
-            "Env": ["KEY=hunter2=", "PLAIN"],
+            "Labels": {BACKUP_COMMAND: "hunter2 misplaced"},
+            "Env": ["KEY=hunter2=", "PLAIN", "KEY=hunter2"],
             "Command": ["hunter2"],
-            "Args": ["hunter2"],
+            "Args": ["first", "hunter2"],
             "Healthcheck": {"Test": ["CMD", "hunter2"]},
             "Mounts": [{"VolumeOptions": {"DriverConfig": driver}}],
         });
+        let mut labels = member_of(stack);
+        labels.insert(BACKUP_COMMAND.into(), "hunter2".into());
+        labels.insert(
+            format!("ignored.{BACKUP_COMMAND}"),
+            "hunter2 renamed".into(),
+        );
         let task = json!({"ContainerSpec": container, "LogDriver": driver});
-        let of =
-            |stack| json!({"Labels": member_of(stack), "TaskTemplate": task, "Data": "hunter2"});
-        assert_eq!(sightings(&of("shop"), service), [0, 6, 6]);
-        assert_eq!(sightings(&of("blog"), service), [0, 0, 6]);
-        assert_eq!(sightings(&of("shop"), payload), [0, 1, 1]);
-        assert_eq!(sightings(&of("blog"), payload), [0, 0, 1]);
+        json!({"Labels": labels, "TaskTemplate": task})
+    }
 
-        let settings = json!({
-            "TaskDefaults": {"LogDriver": driver},
+    fn settings() -> serde_json::Value {
+        json!({
+            "TaskDefaults": {"LogDriver": {"Options": {"o": "hunter2"}}},
             "CAConfig": {"ExternalCAs": [{"URL": "hunter2"}]},
-        });
-        assert_eq!(sightings(&settings, cluster), [0, 0, 2]);
+        })
+    }
+
+    #[test]
+    fn only_admins_and_the_own_deployer_see_values() {
+        assert_eq!(sightings(&of("shop"), service), [0, 10, 10]);
+        assert_eq!(sightings(&of("blog"), service), [0, 0, 10]);
+
+        let config = |stack| json!({"Labels": member_of(stack), "Data": "hunter2"});
+        assert_eq!(sightings(&config("shop"), payload), [0, 1, 1]);
+        assert_eq!(sightings(&config("blog"), payload), [0, 0, 1]);
+        assert_eq!(sightings(&settings(), cluster), [0, 0, 2]);
+    }
+
+    #[test]
+    fn a_filter_confirms_no_guess() {
+        let spec: ServiceSpec = serde_json::from_value(of("shop")).unwrap();
+        let matches = |label: &str| {
+            let filters = Filters::parse(&json!({"label": [label]}).to_string()).unwrap();
+            callers().map(|caller| matches_labels(&caller, &filters, &spec.labels))
+        };
+        assert_eq!(matches("shoal.backup-command=hunter2"), [false, true, true]);
+        assert_eq!(matches("shoal.backup-command"), [true; 3]);
+    }
+
+    #[test]
+    fn a_hidden_value_that_is_written_back_keeps_the_stored_one() {
+        let [viewer, deployer, admin] = callers();
+        let present: ServiceSpec = serde_json::from_value(of("blog")).unwrap();
+        let mut seen = present.clone();
+        service(&viewer, &mut seen);
+        let written = |caller, mut spec: ServiceSpec, present: Option<&ServiceSpec>| {
+            restore_service(caller, &mut spec, present.cloned()).map(|()| spec)
+        };
+        assert_eq!(
+            written(&admin, seen.clone(), Some(&present)).unwrap(),
+            present
+        );
+        assert!(written(&admin, seen.clone(), None).is_err());
+        assert!(written(&deployer, seen.clone(), Some(&present)).is_err());
+
+        seen.labels.insert(BACKUP_COMMAND.into(), "new".into());
+        let changed = written(&admin, seen.clone(), Some(&present)).unwrap();
+        assert_eq!(changed.labels[BACKUP_COMMAND], "new");
+
+        seen.container_mut().args.remove(0);
+        let refusal = written(&admin, seen, Some(&present)).unwrap_err();
+        assert!(refusal.message().starts_with("word 1 of 1 in Args is"));
+
+        let present: ClusterSpec = serde_json::from_value(settings()).unwrap();
+        let mut seen = present.clone();
+        cluster(&viewer, &mut seen);
+        restore_cluster(&mut seen, present.clone()).unwrap();
+        assert_eq!(seen.task_defaults, present.task_defaults);
     }
 }

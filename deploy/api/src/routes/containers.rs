@@ -14,6 +14,7 @@ use shoal_engine::stats::Cgroups;
 use shoal_operations::policy;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
+use shoal_proto::extension::misplaced;
 
 use super::checkpoints;
 use crate::client::Adaptation;
@@ -94,7 +95,9 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
             "no image was given: the member Image is missing or empty",
         ));
     }
-    let told = gate::create(&mut body, request.version, Cgroups::of_host().is_unified())?;
+    let mut told = gate::create(&mut body, request.version, Cgroups::of_host().is_unified())?;
+    let ignored = misplaced(&body.config.labels).filter(|(label, _)| *label != LIMIT_BANDWIDTH);
+    told.extend(ignored.map(|(_, warning)| warning));
     let mut created = policy::containers::create(
         &context.operations.policy,
         request.query.non_empty("name"),

@@ -10,6 +10,7 @@ use shoal_proto::error::Failure;
 
 use super::access::Cluster;
 use super::{convert, gate, model};
+use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -73,9 +74,10 @@ pub(crate) async fn leave(context: Arc<Context>, request: Request) -> Answer {
 
 pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answer {
     let version = request.query.version("swarm")?;
-    let body: model::ClusterSpec = request.json_without_nulls().await?;
+    let mut body: model::ClusterSpec = request.json_without_nulls().await?;
     let cluster = Cluster::open(&context).await?;
     let object = cluster.cluster().ok_or_else(no_cluster)?;
+    hide::restore_cluster(&mut body, convert::cluster_spec_json(object))?;
     let ca = convert::ca_config(&body.ca_config, &object.spec)?;
     let spec = convert::cluster_spec(body, &object.spec)?;
     cluster_level(&spec, &cluster)?;

@@ -24,7 +24,9 @@ use base64::engine::general_purpose::STANDARD;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
 
 pub(crate) use self::ca::ca_config;
-pub(crate) use self::cluster::{cluster_info, cluster_spec, init_request, join_request};
+pub(crate) use self::cluster::{
+    cluster_info, cluster_spec, cluster_spec_json, init_request, join_request,
+};
 pub(crate) use self::network::{ipam_pools, network_inspect, network_spec, vni_option};
 pub(crate) use self::node::{node, node_spec, role};
 pub(crate) use self::payload::{config, payload_spec, secret, secret_spec};

@@ -62,11 +62,11 @@ pub(super) fn mode_name(service: &Service) -> &'static str {
     }
 }
 
-fn passes(service: &Service, filters: &Filters) -> bool {
+fn passes(caller: &Caller, service: &Service, filters: &Filters) -> bool {
     !service.pending_delete
         && filters.matches_prefix("id", &service.id.to_string())
         && filters.matches_prefix("name", &service.spec.name)
-        && filters.matches_labels("label", &service.spec.labels)
+        && hide::matches_labels(caller, filters, &service.spec.labels)
         && filters.matches_exactly("mode", mode_name(service))
         && filters.matches_exactly("runtime", "container")
 }
@@ -78,7 +78,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let services = cluster
         .services()
-        .filter(|service| passes(service, &filters))
+        .filter(|service| passes(&request.caller, service, &filters))
         .map(|service| {
             let mut shown = shown(&request.caller, &cluster, service);
             shown.service_status = with_status.then(|| status(TaskCounts::of(&cluster, service)));
@@ -125,11 +125,14 @@ async fn spec(request: &mut Request) -> Result<model::ServiceSpec, ApiError> {
 /// Converts a spec, and refuses the settings that an older leader would drop. `own` is `None` for a new service.
 pub(super) fn converted(
     context: &Context,
+    caller: &Caller,
     store: &Store,
     resolve: &dyn Resolve,
     mut spec: model::ServiceSpec,
     own: Option<&Service>,
 ) -> Result<ServiceSpec, ApiError> {
+    let present = own.map(|own| convert::service_spec_json(&own.spec));
+    hide::restore_service(caller, &mut spec, present)?;
     name_local_networks(context, resolve, &mut spec)?;
     let mut spec = convert::service_spec(spec, resolve)?;
     service_level(&spec, own, store)?;
@@ -212,7 +215,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         spec.name = free_name(&context, &cluster);
     }
     request.record.name_object(&spec.name);
-    let mut spec = converted(&context, &cluster, &*cluster, spec, None)?;
+    let mut spec = converted(&context, &request.caller, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let change = ControlRequest::CreateService(Box::new(spec));
     let admitted = cluster.admit(&request.caller, change, digests(&request));
@@ -249,6 +252,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             }
             let mut spec = Box::new(converted(
                 &context,
+                &request.caller,
                 &cluster,
                 &*cluster,
                 spec,
@@ -410,7 +414,13 @@ mod tests {
     fn filters_choose_services() {
         let store = test_store::store();
         let service = store.service(SERVICE).expect("service");
-        let passes = |filters: &str| passes(service, &Filters::parse(filters).expect("filters"));
+        let passes = |filters: &str| {
+            passes(
+                &Caller::Tcp,
+                service,
+                &Filters::parse(filters).expect("filters"),
+            )
+        };
         assert!(passes(
             r#"{"name":["we"],"mode":["replicated"],"label":["tier"]}"#
         ));

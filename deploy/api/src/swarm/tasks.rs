@@ -70,7 +70,7 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let filters = request.query.filters()?;
     let cluster = Cluster::open(&context).await?;
-    let wanted = Wanted::new(&filters, &cluster, cluster.local_node())?;
+    let wanted = Wanted::new(&request.caller, &filters, &cluster, cluster.local_node())?;
     let tasks: Vec<_> = wanted
         .candidates(&cluster)
         .filter(|task| wanted.includes(&cluster, task))
@@ -132,6 +132,7 @@ fn coming(store: &Store, id: ServiceId, current: &[&Arc<Task>]) -> Vec<Task> {
 
 /// Filters of a task list, with the names of services and nodes resolved.
 struct Wanted<'a> {
+    caller: &'a Caller,
     filters: &'a Filters,
     services: Option<BTreeSet<ServiceId>>,
     nodes: Option<BTreeSet<NodeId>>,
@@ -140,7 +141,12 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    fn new(filters: &'a Filters, store: &Store, local: Option<NodeId>) -> Result<Self, ApiError> {
+    fn new(
+        caller: &'a Caller,
+        filters: &'a Filters,
+        store: &Store,
+        local: Option<NodeId>,
+    ) -> Result<Self, ApiError> {
         filters.check(FILTERS)?;
         let services = filters
             .contains("service")
@@ -168,6 +174,7 @@ impl<'a> Wanted<'a> {
             filters.get("desired-state").map(parse).collect()
         });
         Ok(Self {
+            caller,
             filters,
             services: services.transpose()?,
             nodes: nodes.transpose()?,
@@ -190,7 +197,7 @@ impl<'a> Wanted<'a> {
             (None, None) if self.filters.contains("label") => Box::new(
                 store
                     .services()
-                    .filter(|one| self.filters.matches_labels("label", &one.spec.labels))
+                    .filter(|one| hide::matches_labels(self.caller, self.filters, &one.spec.labels))
                     .flat_map(|one| store.tasks_of_service(one.id)),
             ),
             (None, None) => Box::new(store.tasks()),
@@ -208,7 +215,7 @@ impl<'a> Wanted<'a> {
         let has_label = || {
             service.is_some_and(|service| {
                 !(service.pending_delete && task.status.state.is_terminal())
-                    && filters.matches_labels("label", &service.spec.labels)
+                    && hide::matches_labels(self.caller, filters, &service.spec.labels)
             })
         };
         let is_current = || service.is_some_and(|service| is_up_to_date(store, task, service));
@@ -245,7 +252,7 @@ mod tests {
 
     fn found_in(store: &Store, filters: &str) -> Result<Vec<u128>, ApiError> {
         let filters = Filters::parse(filters).expect("filters");
-        let wanted = Wanted::new(&filters, store, Some(NODE))?;
+        let wanted = Wanted::new(&Caller::Tcp, &filters, store, Some(NODE))?;
         Ok(wanted
             .candidates(store)
             .filter(|task| wanted.includes(store, task))

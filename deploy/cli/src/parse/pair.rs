@@ -1,9 +1,10 @@
 //! Parsers for flags and files with `key=value` entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::{Map, Value};
+use shoal_proto::extension::repeated;
 use shoal_proto::text::decode;
 
 /// Splits `key=value`. A key without `=` has an empty value.
@@ -24,6 +25,14 @@ pub(crate) fn map(pairs: &[String]) -> Map<String, Value> {
 /// Converts `key=value` flags into labels or options.
 pub(crate) fn labels(pairs: &[String]) -> BTreeMap<String, String> {
     pairs.iter().map(|pair| split(pair)).collect()
+}
+
+/// Returns a warning for each label that these flags give more than once.
+pub(crate) fn repeated_labels(pairs: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let keys = pairs.iter().map(|pair| split(pair).0);
+    let twice = BTreeSet::from_iter(keys.filter(|key| !seen.insert(key.clone())));
+    twice.iter().map(|key| repeated(key)).collect()
 }
 
 /// Checks that a flag has the form `key=value` with a nonempty key.

@@ -127,6 +127,8 @@ impl CreateArgs {
             removed_networks: Vec::new(),
         };
 
+        output::warnings(&pair::repeated_labels(&self.label));
+        output::warnings(&pair::repeated_labels(&self.container_label));
         let mut body = self.body(&resolved)?;
         super::pin_image(context, &self.spec, &mut body).await;
         let login = super::registry_auth(context, &self.spec, &body).await;

@@ -175,6 +175,8 @@ impl UpdateArgs {
             configs: references::configs(context, &self.config_add).await?,
             removed_networks: references::ids_of_networks(context, &self.network_rm, &body).await?,
         };
+        output::warnings(&pair::repeated_labels(&self.label_add));
+        output::warnings(&pair::repeated_labels(&self.container_label_add));
         self.apply(&mut body, &resolved)?;
         if self.rollback && body != service.spec {
             bail!("other flags may not be combined with --rollback");

@@ -1,5 +1,6 @@
 //! Holds the flags and the manual against the rows. `SHOAL_BLESS=1` writes the manual's tables.
 
+use shoal_proto::extension::Allowed;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 
 use super::*;
@@ -25,7 +26,7 @@ fn every_flag_sets_its_label() {
 }
 
 /// A label keeps the link that it has on the page, so that pages can move without a change of the rows.
-fn table<S: Extended>(page: &str) -> String {
+fn table<S: Extended>(page: &str, has_deployers: bool) -> String {
     let mut table = HEAD.to_owned();
     for row in S::extensions() {
         let label = format!("`{}`", row.label);
@@ -40,8 +41,16 @@ fn table<S: Extended>(page: &str) -> String {
             3 => String::new(),
             level => format!("; level {level}"),
         };
+        let secret = if row.is_secret { "; secret" } else { "" };
+        let rights = match row.deployer {
+            Allowed::Nothing if has_deployers => "; only for admins".to_owned(),
+            Allowed::Any | Allowed::Nothing => String::new(),
+            Allowed::Only(values, _) => format!("; deployers: only {values}"),
+            Allowed::GrantedHosts => "; deployers: only granted hosts".to_owned(),
+            Allowed::NoShorterRetention => "; deployers: only longer".to_owned(),
+        };
         table += &format!(
-            "| {label} | {} | {} | {meaning}{level} |\n",
+            "| {label} | {} | {} | {meaning}{level}{secret}{rights} |\n",
             row.values, row.default
         );
     }
@@ -52,7 +61,10 @@ fn table<S: Extended>(page: &str) -> String {
 fn the_manual_names_every_setting() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/settings.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let tables = [table::<ServiceSpec>(&page), table::<ClusterSpec>(&page)];
+    let tables = [
+        table::<ServiceSpec>(&page, true),
+        table::<ClusterSpec>(&page, false),
+    ];
 
     let mut paragraphs = Vec::from_iter(page.split("\n\n"));
     let mut places = paragraphs.iter_mut().filter(|text| text.starts_with(HEAD));

@@ -5,10 +5,12 @@ use shoal_api_types::Labels;
 use shoal_proto::csv;
 use shoal_proto::extension::host;
 use shoal_proto::extension::ports::PUBLISH_ON;
+use shoal_proto::stack::REPEATED_LABEL;
 
 use super::Converter;
 use crate::diagnostic::Result;
 use crate::model::{BlockIo, Device, DeviceRate, DeviceRequest};
+use crate::node::Node;
 
 const RESERVED_DEVICES: &[&str] = &["deploy", "resources", "reservations", "devices"];
 
@@ -48,7 +50,17 @@ impl Converter<'_> {
             let entries = Vec::from_iter(labels.remove(PUBLISH_ON).into_iter().chain(scopes));
             labels.insert(PUBLISH_ON.to_owned(), entries.join(","));
         }
+        labels.extend(list(self.repeated_labels()).map(|keys| (REPEATED_LABEL.to_owned(), keys)));
         Ok(labels)
+    }
+
+    /// Returns the keys that a list of labels repeats, for the service or for its containers.
+    fn repeated_labels(&self) -> Vec<String> {
+        let service = self.project.tree.find(&["services", self.key]);
+        let lists = [&["labels"][..], &["deploy", "labels"]].map(|path| service?.find(path));
+        let entries = lists.into_iter().flatten().flat_map(Node::entries);
+        let repeated = entries.filter(|(_, value)| value.is_repeated);
+        repeated.map(|(key, _)| key.clone()).collect()
     }
 
     /// Replaces the path of a seccomp profile by its content, because the nodes lack the file.

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::extension::host::PRIVILEGED;
-use shoal_proto::spec::{LogDriver, MountKind, ServiceMode, VolumeAffinity};
+use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
+use shoal_proto::spec::{LogDriver, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
+use shoal_proto::stack::REPEATED_LABEL;
 
 use super::passwords::name_if_password;
-use super::stack_file::{key, nested, removal, service_key, setting};
+use super::stack_file::{key, nested, removal, service_key, settings};
 use super::{Cluster, Service};
 use crate::check::{
-    Check, SERVICE_LIMITS, SERVICE_LOGS, SERVICE_PASSWORD, SERVICE_PRIVILEGED, SERVICE_SOCKET,
-    SERVICE_VOLUME,
+    Check, SERVICE_LABEL, SERVICE_LIMITS, SERVICE_LOGS, SERVICE_PASSWORD, SERVICE_PRIVILEGED,
+    SERVICE_REPEATED_LABEL, SERVICE_SOCKET, SERVICE_VOLUME,
 };
 use crate::finding::{Finding, Object};
 use crate::host::is_unlimited;
@@ -37,6 +38,8 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(service.check_privileges());
         findings.extend(service.check_sockets(&sockets));
         findings.extend(service.check_passwords());
+        findings.extend(service.check_misplaced_settings());
+        findings.extend(service.check_repeated_labels());
         findings.extend(service.check_volumes(cluster));
         if service.spec.mode != (ServiceMode::Replicated { replicas: 0 }) {
             findings.extend(service.check_limits());
@@ -65,7 +68,7 @@ impl Service {
         let container = &self.spec.task.container;
         let mut findings = Vec::new();
         if container.host.as_ref().is_some_and(|host| host.privileged) {
-            let keys = setting(PRIVILEGED, "false");
+            let keys = settings(&[(PRIVILEGED, "false")]);
             findings.push(self.found(
                 SERVICE_PRIVILEGED,
                 "privileged",
@@ -148,6 +151,47 @@ impl Service {
         Some(parts.join("\n"))
     }
 
+    /// One command moves all settings, because some are refused without others.
+    fn check_misplaced_settings(&self) -> Option<Finding> {
+        let labels = &self.spec.task.container.labels;
+        let found = Vec::from_iter(misplaced(labels).map(|(label, _)| label));
+        let mut flags = Vec::new();
+        let mut keys = Vec::new();
+        for label in &found {
+            flags.push(format!("--container-label-rm {label}"));
+            keys.push(removal("labels", label));
+        }
+
+        let mut moved = Vec::new();
+        for row in ServiceSpec::extensions().filter(|row| !self.spec.labels.contains_key(row.label))
+        {
+            if let Some(value) = labels.get(row.label) {
+                let value = if row.is_secret { "VALUE" } else { value };
+                flags.push(format!(
+                    "--label-add {}",
+                    quote(&format!("{}={value}", row.label))
+                ));
+                moved.push((row.label, value));
+            }
+        }
+        keys.extend((!moved.is_empty()).then(|| settings(&moved)));
+
+        let detail = found.join(", ");
+        (!found.is_empty())
+            .then(|| self.found(SERVICE_LABEL, &detail, &flags.join(" "), &keys.join("\n")))
+    }
+
+    /// The cluster has never got the other values, so the command can only dismiss the finding.
+    fn check_repeated_labels(&self) -> Option<Finding> {
+        let labels = self.spec.labels.get(REPEATED_LABEL)?;
+        let flags = format!("--label-rm {REPEATED_LABEL}");
+        let keys = format!(
+            "# keep one entry for {}, with commas between the values of a list",
+            quote(labels)
+        );
+        Some(self.found(SERVICE_REPEATED_LABEL, labels, &flags, &keys))
+    }
+
     fn check_volumes(&self, cluster: &Cluster) -> Option<Finding> {
         let volume = self.spec.task.container.local_volumes().next()?;
         let may_leave = self.can_move
@@ -158,7 +202,7 @@ impl Service {
         let detail = format!("volume {}", volume.source);
         let safe = cluster.default_affinity.map_or("required", |_| "follow");
         let flags = format!("--volume-affinity {safe}");
-        let keys = setting(VOLUME_AFFINITY, safe);
+        let keys = settings(&[(VOLUME_AFFINITY, safe)]);
         may_leave.then(|| self.found(SERVICE_VOLUME, &detail, &flags, &keys))
     }
 

@@ -36,8 +36,13 @@ pub(super) fn key(name: &str) -> String {
     }
 }
 
-pub(super) fn setting(label: &str, value: &str) -> String {
-    nested(&["deploy", "labels"], &format!("{label}: \"{value}\""))
+pub(super) fn settings(labels: &[(&str, &str)]) -> String {
+    // Compose would take a single dollar sign for a variable.
+    let quoted = |value: &str| serde_json::Value::from(value.replace('$', "$$"));
+    let lines = labels
+        .iter()
+        .map(|(label, value)| format!("{label}: {}", quoted(value)));
+    nested(&["deploy", "labels"], &Vec::from_iter(lines).join("\n"))
 }
 
 /// Returns a comment, because no addition to a file takes an entry away.

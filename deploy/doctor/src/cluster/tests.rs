@@ -391,6 +391,47 @@ fn a_password_is_named_without_its_value() {
 }
 
 #[test]
+fn settings_of_containers_move_to_their_service_without_a_secret_value() {
+    let found = after(|cluster| {
+        let labels = [
+            ("shoal.backup", "shelf"),
+            ("shoal.backup-command", "dump -phunter2"),
+            ("shoal.rebalance", "auto"),
+            ("team", "shop"),
+        ];
+        cluster.task().container.labels =
+            labels.map(|(key, value)| (key.into(), value.into())).into();
+        let spec = &mut cluster.services[0].spec;
+        spec.name = "shop_db".into();
+        spec.labels
+            .insert(shoal_proto::stack::NAMESPACE_LABEL.into(), "shop".into());
+        spec.labels
+            .insert("shoal.rebalance".into(), "manual".into());
+    });
+    let cure = "-rm shoal.rebalance --label-add shoal.backup=shelf --label-add shoal.backup-command=VALUE shop_db";
+    assert_only(&found, "service-label", cure);
+    let piece = found[0].file_cure.as_deref().unwrap();
+    assert!(
+        piece.contains("      labels:\n        shoal.backup: \"shelf\"\n"),
+        "{piece}"
+    );
+    assert!(!format!("{found:?}").contains("hunter2"));
+}
+
+#[test]
+fn a_repeated_label_is_named() {
+    let found = after(|cluster| {
+        let note = shoal_proto::stack::REPEATED_LABEL.into();
+        cluster.services[0]
+            .spec
+            .labels
+            .insert(note, "shoal.route".into())
+    });
+    assert_only(&found, "service-repeated-label", "--label-rm");
+    assert_eq!(found[0].detail, "shoal.route");
+}
+
+#[test]
 fn a_replica_is_held_by_its_affinity_or_its_constraints() {
     let with = |affinity, can_move| {
         after(|cluster| {

@@ -4,8 +4,8 @@ use futures::future::try_join_all;
 use shoal_api_types::Backup;
 use shoal_backup::{Item, Order, Saved};
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::backups::Subject;
 use shoal_manager_core::backups::retention::Snapshot;
+use shoal_manager_core::backups::{Data, Subject};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::Target;
 use shoal_proto::error::Failure;
@@ -14,6 +14,7 @@ use shoal_proto::time::Timestamp;
 use super::Backups;
 use super::call::{Nodes, Reporter, repository, target_in};
 use crate::rights::Caller;
+use crate::rights::confinement::is_confined;
 use crate::rights::ownership::{deploys, stack_of};
 
 /// Empty texts select all.
@@ -44,6 +45,10 @@ pub(super) fn tags(
         // Restic parts a tag at each comma.
         let stack = stack_of(&service.spec.labels).filter(|stack| !stack.contains(','));
         tags.extend(stack.map(|stack| format!("stack={stack}")));
+        if let Data::Output(task) = &subject.data {
+            let is_confined = stack.is_some_and(|stack| is_confined(store, stack, task));
+            tags.push(format!("confined={is_confined}"));
+        }
     }
     tags.extend(
         items
@@ -51,6 +56,11 @@ pub(super) fn tags(
             .map(|item| format!("volume={}={}", item.name, item.mark.id)),
     );
     tags
+}
+
+/// Returns the name of the folder with the output of a command.
+pub(super) fn output_name(service: &str, part: &str) -> String {
+    format!("{service}.{part}.dump")
 }
 
 /// Returns `None` for a snapshot that Shoal has not made.
@@ -67,6 +77,7 @@ pub(super) fn snapshot(saved: &Saved) -> Option<Snapshot> {
             "service" => value.clone_into(&mut snapshot.service),
             "part" => value.clone_into(&mut snapshot.part),
             "stack" => value.clone_into(&mut snapshot.stack),
+            "confined" => snapshot.is_confined = Some(value == "true"),
             "lacks" => snapshot.is_incomplete = true,
             "volume" => {
                 let (name, id) = value.split_once('=')?;

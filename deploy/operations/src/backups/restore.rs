@@ -20,9 +20,9 @@ use shoal_proto::time::Timestamp;
 
 use super::Backups;
 use super::call::{Nodes, Reporter, repository, target_in};
-use super::catalog::{is_visible, ready_targets, snapshots};
+use super::catalog::{is_visible, output_name, ready_targets, snapshots};
 use super::run::size;
-use crate::rights::{Caller, check_volume};
+use crate::rights::{Caller, check_output, check_volume};
 
 /// Time for the tasks to stop, and for the node to open the restored copies.
 const SWITCH: Duration = Duration::from_mins(5);
@@ -262,6 +262,12 @@ impl Backups {
                 wish.names()
             )));
         };
+
+        let (_, backup) = &found;
+        let output = output_name(&backup.service, &backup.part);
+        if backup.volumes.contains_key(&output) {
+            check_output(caller, &manager.local(), backup)?;
+        }
         wish.fulfil(&nodes, found, reporter).await
     }
 }

@@ -20,7 +20,7 @@ use shoal_proto::volume::Mark;
 
 use super::Backups;
 use super::call::{Ended, Nodes, Reporter, repository, target_in};
-use super::catalog::{snapshots, tags};
+use super::catalog::{output_name, snapshots, tags};
 use crate::rights::{Caller, check_backup};
 
 /// Name of the folder with the cluster's state in a snapshot.
@@ -97,10 +97,8 @@ impl Run<'_> {
                 let volumes = self.store.volumes_of_slot(&task.service_name, task.slot);
                 let own = volumes.filter(|one| Some(one.node) == task.node_id);
                 let key = String::from_iter(own.map(|one| one.id.to_string()));
-                (
-                    source,
-                    vec![pseudo_item(&format!("{}.dump", self.subject.name()), &key)],
-                )
+                let name = output_name(self.subject.service_name(), &self.subject.part);
+                (source, vec![pseudo_item(&name, &key)])
             }
             (Data::State, Some(target)) => {
                 let backup = self.nodes.manager.backup().await?;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use shoal_engine::image::reference::Reference;
 use shoal_kit::clock::{Clock, SystemClock};
+use shoal_manager_core::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
 use shoal_manager_core::{mover, revision};
@@ -21,7 +22,7 @@ use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec
 
 use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
-use super::{Caller, ports, routes};
+use super::{Caller, ports, routes, settings};
 
 /// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
 /// checked revision, because the leader might choose another one.
@@ -51,6 +52,18 @@ pub(crate) fn check_backup(caller: &Caller, store: &Store, id: ServiceId) -> Res
         store,
         &mut ControlRequest::RunJob { id, replace: false },
     )
+}
+
+/// Fails unless the caller may read the output of a command, which can hold all that its task has reached.
+pub(crate) fn check_output(
+    caller: &Caller,
+    store: &Store,
+    backup: &Snapshot,
+) -> Result<(), Failure> {
+    let Some(user) = caller.limits() else {
+        return Ok(());
+    };
+    output(Deployer { user, store }, backup).map_err(|refusal| refusal.of(user))
 }
 
 /// Returns whether a new spec may take the registry login of a `known` one. A deployer could otherwise send an admin's
@@ -150,25 +163,7 @@ fn service(
         labels,
         task,
         endpoint,
-        routes,
-        digest_source: _,
-        mode: _,
-        schedule: _,
-        job_timeout: _,
-        update: _,
-        rollback: _,
-        volume_affinity: _,
-        networks_beside: _,
-        lone_amount: _,
-        canaries: _,
-        rebalances: _,
-        skips_port_wait: _,
-        lists_starting_tasks: _,
-        stop_delay_ms: _,
-        // The command runs inside a task, which `check_task` confines. No container of the service sees the target.
-        backup: _,
-        promotes_itself: _,
-        autoscale: _,
+        ..
     } = spec;
     scope.check_name(
         "service",
@@ -182,11 +177,7 @@ fn service(
 
     present.map_or(Ok(()), |present| check_present(scope, present))?;
     check_task(scope, name, task, file)?;
-
-    let held = present.map_or(&[][..], |present| &present.routes);
-    routes
-        .iter()
-        .try_for_each(|route| routes::check(scope, route, held))?;
+    settings::check(scope, spec, present)?;
 
     let held = present.map_or(&[][..], |present| &present.endpoint.ports);
     endpoint
@@ -269,6 +260,20 @@ fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
 fn stack_service(scope: Scope<'_>, spec: &ServiceSpec, file: Option<&StackRequest>) -> Verdict {
     service(scope, spec, by_name(scope, &spec.name), file)
         .map_err(|refusal| refusal.about(&format!("service {:?}", spec.name)))
+}
+
+fn output(deployer: Deployer<'_>, backup: &Snapshot) -> Verdict {
+    let scope = deployer.stack(&backup.stack)?;
+    let present = by_name(scope, &backup.service).filter(|spec| scope.owns(&spec.labels));
+    let reason = match (backup.is_confined, present) {
+        (Some(true), _) => return Ok(()),
+        (Some(false), _) => "had access beyond its stack",
+        (None, Some(spec)) if check_present(scope, spec).is_ok() => return Ok(()),
+        (None, Some(_)) => "has access beyond its stack",
+        (None, None) => "is no longer in the stack, and the backup does not tell its access",
+    };
+    let refusal = Refusal::for_admins("restoring its output");
+    Err(refusal.about(&format!("the service {} {reason}", backup.service)))
 }
 
 fn volume_by_id(deployer: Deployer<'_>, id: VolumeId) -> Verdict {

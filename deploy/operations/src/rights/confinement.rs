@@ -6,15 +6,17 @@ use shoal_api_types::capability::full_name;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::sent;
 use shoal_engine::runtime::capabilities;
+use shoal_manager_core::store::Store;
 use shoal_proto::control::StackRequest;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, UserSpec};
 use shoal_proto::spec::{
-    ContainerSpec, HostOptions, Labels, LogDriver, Mount, MountKind, NetworkAttachmentSpec,
-    NetworkSpec, Privileges, SeccompMode, SecurityOption, TaskSpec,
+    ContainerSpec, Labels, LogDriver, Mount, MountKind, NetworkAttachmentSpec, NetworkSpec,
+    Privileges, SeccompMode, TaskSpec,
 };
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
+use super::settings;
 
 /// Tools and daemons find their containers and volumes by these labels.
 const RESERVED_LABELS: [&str; 2] = ["com.docker.swarm.", "com.docker.compose."];
@@ -25,6 +27,13 @@ pub fn check_entry(deployer: Deployer<'_>, task: &Task) -> Verdict {
     let (scope, _) = deployer.service(task.service_id)?;
     check_task(scope, &task.service_name, &task.spec, None)
         .map_err(|refusal| refusal.about("the task has access beyond its stack"))
+}
+
+/// Returns whether every deployer of the stack may enter the task.
+pub(crate) fn is_confined(store: &Store, stack: &str, task: &Task) -> bool {
+    let user = &UserSpec::default();
+    let scope = Scope { stack, user, store };
+    check_task(scope, &task.service_name, &task.spec, None).is_ok()
 }
 
 /// `file` is the deployment that brings the spec, together with objects that may not exist yet.
@@ -127,7 +136,8 @@ fn check_container(scope: Scope<'_>, service: &str, container: &ContainerSpec) -
     }
 
     check_image(scope, image)?;
-    host.as_deref().map_or(Ok(()), check_host_options)?;
+    host.iter()
+        .try_for_each(|host| settings::check_host(scope, host))?;
     check_labels(scope, labels)?;
     mounts
         .iter()
@@ -142,36 +152,6 @@ fn check_image(scope: Scope<'_>, image: &str) -> Verdict {
         ),
         _ => Ok(()),
     }
-}
-
-fn check_host_options(host: &HostOptions) -> Verdict {
-    let HostOptions {
-        privileged,
-        security,
-        devices,
-        gpus,
-        shm_size_bytes: _,
-        io_weight: _,
-        io_weights: _,
-        read_bps: _,
-        write_bps: _,
-        read_iops: _,
-        write_iops: _,
-        bandwidth: _,
-    } = host;
-    let harmless = [
-        SecurityOption::NoNewPrivileges(true),
-        SecurityOption::WritableCgroups(false),
-    ];
-    refuse_any(&[
-        ("a privileged container", *privileged),
-        ("a device", !devices.is_empty()),
-        ("a GPU", gpus.is_some()),
-        (
-            "a security option other than no-new-privileges",
-            !security.iter().all(|option| harmless.contains(option)),
-        ),
-    ])
 }
 
 fn check_labels(scope: Scope<'_>, labels: &Labels) -> Verdict {

@@ -33,6 +33,9 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether a state lacks some of its images.
     pub is_incomplete: bool,
+    /// For the output of a command: whether the deployers of the stack could enter its task. `None` for volumes, and
+    /// in the backups of release 0.4.
+    pub is_confined: Option<bool>,
 }
 
 /// Returns the backups to remove. Those of other clusters stay, and so do those of services that have ceased to use the target.
@@ -45,7 +48,10 @@ pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Sn
             return Some(target.keep);
         }
         let spec = &store.service_by_name(service)?.spec.backup;
-        (spec.target.as_deref() == Some(name)).then(|| spec.keep.unwrap_or(target.keep))
+        // An automatic rollback or a changed target can leave a spec below its floor, although no request may.
+        let floor = store.retention_floor(service).unwrap_or(target.keep);
+        let keep = spec.keep.unwrap_or(target.keep).at_least(floor);
+        (spec.target.as_deref() == Some(name)).then_some(keep)
     };
 
     let own = cluster.id.to_string();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET, ROUTE, UPDATE_PROMOTE};
-use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, host};
+use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET};
+use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, misplaced};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
@@ -38,15 +38,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     }
     warnings.extend(crate::certificates::warnings(store, &spec));
     warnings.extend(spec.unknown_extensions());
-    let settings = host::GROUP
-        .labels()
-        .chain([VOLUME_AFFINITY, ROUTE, AUTOSCALE, UPDATE_PROMOTE]);
-    for label in settings.filter(|label| spec.task.container.labels.contains_key(*label)) {
-        warnings.push(format!(
-            "{label} has no effect on a container: make it a label of the service \
-             (deploy.labels in a stack file)"
-        ));
-    }
+    warnings.extend(misplaced(&spec.task.container.labels).map(|(_, warning)| warning));
     for row in ServiceSpec::extensions_above(store.level()) {
         if matches!(row.below, Below::Warns(_)) && row.is_set(&spec) {
             let label = row.label;

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{Below, Extended, Extension, NODE_REMOVE_AFTER, OldLabel};
 use shoal_proto::id::ServiceId;
@@ -12,7 +13,7 @@ use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 use crate::change::Change;
 use crate::store::Store;
 use crate::store::newer::{FIRST_LEVEL, LEVEL, raise, restrict};
-use crate::testing::{World, port, replicated};
+use crate::testing::{World, port, replicated, with_task};
 use crate::validate;
 
 /// A kind of spec, of which the store has one.
@@ -123,6 +124,25 @@ fn every_setting_is_treated_as_its_row_says_at_every_level() {
     for level in FIRST_LEVEL..=LEVEL {
         ServiceSpec::extensions().for_each(|row| take_through(row, level));
         ClusterSpec::extensions().for_each(|row| take_through(row, level));
+    }
+}
+
+#[test]
+fn every_setting_among_the_labels_of_a_container_gets_a_warning() {
+    let of_service = ServiceSpec::extensions().map(|row| (row.label, "deploy.labels"));
+    let of_cluster = ClusterSpec::extensions().map(|row| (row.label, "swarm update"));
+    for (label, cure) in of_service.chain(of_cluster) {
+        let spec = with_task(replicated("web", 1), |task| {
+            task.container.labels.insert(label.into(), "1".into());
+        });
+        let created = World::new(1).request(ControlRequest::CreateService(Box::new(spec)));
+        let Ok(ControlResponse::Service(_, warnings)) = created else {
+            panic!("{created:?}");
+        };
+        assert!(
+            matches!(&warnings[..], [one] if one.starts_with(label) && one.contains(cure)),
+            "{warnings:?}"
+        );
     }
 }
 

@@ -170,11 +170,14 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     let Some(cluster) = store.cluster().filter(|_| store.level() < level) else {
         return Vec::new();
     };
-    let raised = Cluster {
+    let mut raised = Cluster {
         level,
         spec: extended(&inert::cluster(&cluster.spec, store.level())),
         ..Cluster::clone(cluster)
     };
+    if Feature::RetentionFloors.is_in(level) && !store.allows(Feature::RetentionFloors) {
+        raised.retention_floors = store.initial_retention_floors();
+    }
 
     let may_differ = store.level() == FIRST_LEVEL;
     // The expected version protects a description that an upgraded node sends at this moment.

@@ -120,7 +120,7 @@ fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
     })
 }
 
-fn cluster_spec_json(cluster: &Cluster) -> model::ClusterSpec {
+pub(crate) fn cluster_spec_json(cluster: &Cluster) -> model::ClusterSpec {
     let spec = &cluster.spec;
     model::ClusterSpec {
         name: spec.name.clone(),

@@ -110,7 +110,7 @@ fn stack(
         let subject = format!("service {}", given.spec.name);
         let known = known_spec(store, name, &given.spec.name);
         let mut converted =
-            service(context, &names, given).map_err(|error| error.about(&subject))?;
+            service(context, caller, &names, given).map_err(|error| error.about(&subject))?;
         let with_login = known.filter(|known| inherits_login(caller, &converted.spec, known));
         services::add_credentials(&mut converted.spec, &given.registry_auth, with_login);
         lookups.push(prepare_image(
@@ -162,6 +162,7 @@ fn network(
 
 fn service(
     context: &Context,
+    caller: &Caller,
     names: &Names<'_>,
     given: &model::StackService,
 ) -> Result<StackService, ApiError> {
@@ -174,7 +175,14 @@ fn service(
         .iter()
         .map(|(name, given)| (name.clone(), dependency(*given)));
     Ok(StackService {
-        spec: services::converted(context, names.store, names, given.spec.clone(), present)?,
+        spec: services::converted(
+            context,
+            caller,
+            names.store,
+            names,
+            given.spec.clone(),
+            present,
+        )?,
         keeps_replicas: given.spec.mode.replicas().is_none(),
         depends_on: depends_on.collect(),
     })

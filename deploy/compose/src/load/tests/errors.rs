@@ -87,6 +87,14 @@ fn values_that_lose_a_part_get_a_warning() {
     for (keys, wanted) in [
         ("command: a && b", "ends at &"),
         (
+            "labels: [a=1, b, a]\n  environment: [A=1, A=2]",
+            "a is repeated",
+        ),
+        (
+            "deploy: {labels: [shoal.route=a.test:80, shoal.route=b.test:80]}",
+            "with commas",
+        ),
+        (
             "environment: {VERSION: 1.10, PORT: 80}",
             "VERSION is read as a number",
         ),

@@ -2,8 +2,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_manager_core::change::Change;
+use shoal_proto::backup::{Hidden, Location, Retention, Target};
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
-use shoal_proto::object::{Network, Service, UserSpec};
+use shoal_proto::object::{Cluster, Network, Service, UserSpec};
 use shoal_proto::rollout::FormerSpec;
 use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
@@ -56,7 +57,18 @@ fn in_file(spec: &ServiceSpec) -> StackService {
 
 /// Asserts the same verdict on every way by which a spec becomes current.
 #[track_caller]
-fn expect_spec(mut store: Store, spec: &ServiceSpec, expected: &str) {
+fn expect_spec(store: Store, spec: &ServiceSpec, expected: &str) {
+    expect(
+        &store,
+        ControlRequest::CreateService(Box::new(spec.clone())),
+        expected,
+    );
+    expect_change(store, spec, expected);
+}
+
+/// Asserts the same verdict on every way by which a spec replaces the present one.
+#[track_caller]
+fn expect_change(mut store: Store, spec: &ServiceSpec, expected: &str) {
     let mut service = Service::clone(store.service(OWN).unwrap());
     service.previous_spec = Some(Arc::new(spec.clone()));
     service
@@ -76,7 +88,6 @@ fn expect_spec(mut store: Store, spec: &ServiceSpec, expected: &str) {
     apply(&mut store, &[Change::put(service), Change::put(stack)]);
 
     for request in [
-        ControlRequest::CreateService(Box::new(spec.clone())),
         update(spec),
         deploy(|file| file.services.push(in_file(spec))),
         ControlRequest::RollbackService {
@@ -174,7 +185,7 @@ fn no_option_of_a_container_reaches_the_host() {
         (json!({"ulimits": [{"name": "rtprio"}]}), "ulimit"),
         (json!({"host": {"privileged": true}}), "privileged"),
         (json!({"host": {"devices": [{"cdi": "a/b=c"}]}}), "device"),
-        (json!({"host": {"gpus": "all"}}), "GPU"),
+        (json!({"host": {"gpus": "all"}}), "shoal.gpus"),
         (
             json!({"host": {"security": [{"seccomp": "unconfined"}]}}),
             "security",
@@ -607,5 +618,132 @@ fn a_deployer_changes_neither_grants_nor_stored_certificates() {
         ControlRequest::Certificates(CertificateRequest::StoreKeys(Box::default())),
     ] {
         expect(&store, request, "role admin");
+    }
+}
+
+const SHORTER: &str = "would remove backups";
+
+/// Reads `TARGET RETENTION`.
+fn saved(settings: &str) -> ServiceSpec {
+    let (target, keep) = settings.split_once(' ').unwrap_or((settings, ""));
+    let mut spec = spec_in("shop");
+    spec.backup.target = Some(target.to_owned()).filter(|name| !name.is_empty());
+    spec.backup.keep = Retention::parse(keep);
+    spec
+}
+
+/// Returns a store with the targets `half` for half a year, and `brief` for two days.
+fn store_with_targets(present: &str, floor: &str) -> Store {
+    let mut store = store_with(&saved(present));
+    let mut cluster = Cluster::clone(store.cluster().unwrap());
+    cluster.level = shoal_proto::level::LEVEL;
+    let floor = Retention::parse(floor).map(|keep| ("shop_one".to_owned(), keep));
+    cluster.retention_floors.extend(floor);
+    for (name, keep) in [("half", "7d,4w,6m"), ("brief", "2d")] {
+        let target = Target {
+            location: Location::Folder {
+                path: name.into(),
+                node: None,
+            },
+            restic: Arc::default(),
+            password: Hidden::default(),
+            node_password: Hidden::default(),
+            node_key: Some("key".into()),
+            schedule: "@daily".into(),
+            time_zone: None,
+            keep: Retention::parse(keep).unwrap(),
+            has_state: false,
+        };
+        cluster.backup_targets.insert(name.into(), target);
+    }
+    apply(&mut store, &[Change::put(cluster)]);
+    store
+}
+
+#[test]
+fn a_deployer_shortens_no_retention_below_that_of_the_target_or_an_admin() {
+    for (present, floor, wanted, expected) in [
+        ("half", "", "half 1d", "set at least 7d,4w,6m"),
+        ("half", "", "half 14d,12m", SHORTER),
+        ("half", "", "half 14d,4w,12m", ALLOWED),
+        ("half", "", "half 365d", ALLOWED),
+        ("half 365d", "", "half", ALLOWED),
+        ("half 7d,4w,24m", "7d,4w,24m", "half", SHORTER),
+        ("half 7d,4w,36m", "7d,4w,24m", "half 7d,4w,23m", SHORTER),
+        ("half 7d,4w,36m", "7d,4w,24m", "half 7d,4w,25m", ALLOWED),
+        // An admin has gone below the target.
+        ("half 3d", "3d", "half 3d", ALLOWED),
+        ("half 3d", "3d", "half 4d", ALLOWED),
+        ("half 3d", "3d", "half 2d", SHORTER),
+        ("half 365d", "3d", "half 4d", SHORTER),
+        ("half 365d", "3d", "half 3d", ALLOWED),
+        // Other targets
+        ("half", "", "brief", SHORTER),
+        ("half", "", "brief 7d,4w,6m", ALLOWED),
+        ("brief 2d", "", "half 2d", SHORTER),
+        ("gone", "", "gone", ALLOWED),
+        ("gone", "", "gone 1d", "does not exist"),
+        // Backups that end, and begin again
+        ("half 7d,4w,24m", "7d,4w,24m", "", ALLOWED),
+        (" 1d", "", "half 1d", SHORTER),
+        ("", "7d,4w,24m", "half", SHORTER),
+    ] {
+        expect_change(store_with_targets(present, floor), &saved(wanted), expected);
+    }
+}
+
+#[test]
+fn a_service_that_is_created_again_has_the_floor_of_its_name() {
+    let mut store = store_with_targets("half 7d,4w,24m", "7d,4w,24m");
+    let mut removed = Service::clone(store.service(OWN).unwrap());
+    removed.pending_delete = true;
+    apply(&mut store, &[Change::put(removed)]);
+
+    for (name, expected) in [
+        ("shop_one", SHORTER),
+        ("shop_ONE", SHORTER),
+        ("shop_two", ALLOWED),
+    ] {
+        let spec = ServiceSpec {
+            name: name.into(),
+            ..saved("half")
+        };
+        expect(
+            &store,
+            deploy(|file| file.services.push(in_file(&spec))),
+            expected,
+        );
+        expect(
+            &store,
+            ControlRequest::CreateService(Box::new(spec)),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_deployer_restores_only_the_output_of_a_service_that_it_may_enter() {
+    let [_, deployer, admin] = callers();
+    let with_bind = store_with(&running(|task| {
+        task.container.mounts.push(Mount::default())
+    }));
+    for (store, service, is_confined, is_allowed) in [
+        (&with_bind, "shop_one", Some(true), true),
+        (&store(), "shop_gone", Some(true), true),
+        (&store(), "shop_one", Some(false), false),
+        (&store(), "shop_one", None, true),
+        (&with_bind, "shop_one", None, false),
+        (&store(), "shop_gone", None, false),
+        (&store(), "blog_one", None, false),
+    ] {
+        let backup = Snapshot {
+            service: service.into(),
+            stack: "shop".into(),
+            is_confined,
+            ..Snapshot::default()
+        };
+        let verdict = check_output(&deployer, store, &backup);
+        assert_eq!(verdict.is_ok(), is_allowed, "{backup:?}: {verdict:?}");
+        assert!(check_output(&admin, store, &backup).is_ok());
     }
 }

@@ -433,6 +433,24 @@ fn only_good_backups_of_the_same_volume_displace_each_other() {
 }
 
 #[test]
+fn a_prune_keeps_to_the_floor_whatever_the_spec_says() {
+    let mut spec = saved(single("db"));
+    spec.backup.keep = Retention::parse("1d");
+    let (mut site, _) = Site::protecting(spec);
+    let id = site.rows(1).id;
+    let year = Vec::from_iter((0..365).map(|day| snapshot(&site, day, id, 1)));
+
+    for (floor, kept) in [("", 14), ("30d", 30), ("1d", 1)] {
+        let mut cluster = shoal_proto::object::Cluster::clone(site.world.store.cluster().unwrap());
+        let floors = Retention::parse(floor).map(|keep| ("db".to_owned(), keep));
+        cluster.retention_floors = floors.into_iter().collect();
+        site.world.apply(&[crate::change::Change::update(cluster)]);
+        let removed = expired(&site.world.store, "shelf", &year).len();
+        assert_eq!(year.len() - removed, kept, "{floor}");
+    }
+}
+
+#[test]
 fn a_restore_takes_neither_an_empty_backup_nor_that_of_another_replica() {
     let (mut site, db) = Site::protecting(saved(single("db")));
     site.world.scale(db, 2);

@@ -52,6 +52,7 @@ fn cluster() -> Object {
         ..Recovery::default()
     });
     cluster.backup_targets.insert("shelf".into(), target());
+    cluster.retention_floors = [("db".into(), Retention::default())].into();
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];

@@ -91,6 +91,9 @@ impl Restrict for Cluster {
                 recovery.is_unconfirmed = false;
             }
         }
+        if !Feature::RetentionFloors.is_in(level) {
+            self.retention_floors.clear();
+        }
         if !Feature::Routes.is_in(level) {
             self.route_keys = RouteKeys::default();
             self.users
