@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+const PEM_BEGIN: &str = "-----BEGIN ";
+
 /// Reads a text file, see [`decode`].
 ///
 /// # Errors
@@ -37,6 +39,32 @@ pub fn passphrase(file: &[u8]) -> Result<String, &'static str> {
     }
 }
 
+/// Returns whether a file has text after the line that [`passphrase`] takes.
+pub fn has_further_lines(file: &[u8]) -> bool {
+    let text = decode(file);
+    text.lines().skip(1).any(|line| !line.trim().is_empty())
+}
+
+/// Returns whether a password is the first line of a key or certificate, which is equal in all such files.
+pub fn is_pem_header(password: &str) -> bool {
+    password.starts_with(PEM_BEGIN)
+}
+
+/// Mends a PEM text that was joined from several files. A byte order mark before a file, or a missing line break after
+/// it, would hide the next block.
+pub fn mend_pem(text: &str) -> String {
+    let mut mended = String::new();
+    for line in text.replace('\u{feff}', "").split_inclusive('\n') {
+        match line.split_once(PEM_BEGIN) {
+            Some((end, label)) if end.starts_with("-----END ") => {
+                mended.extend([end.trim_end(), "\n", PEM_BEGIN, label]);
+            }
+            _ => mended.push_str(line),
+        }
+    }
+    mended
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
     let (pairs, _) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
@@ -60,6 +88,24 @@ mod tests {
         for file in [&b""[..], b"\xef\xbb\xbf\r\nsecond", b"caf\xe9"] {
             assert!(passphrase(file).is_err(), "{file:?}");
         }
+    }
+
+    #[test]
+    fn blank_lines_are_no_further_lines() {
+        for file in [&b"a"[..], b"a\r\n\r\n \t\n", b"\xff\xfea\0\r\0\n\0"] {
+            assert!(!has_further_lines(file), "{file:?}");
+        }
+        assert!(has_further_lines(b"a\n\nb"));
+    }
+
+    #[test]
+    fn joined_blocks_of_pem_get_their_own_lines() {
+        let block = "-----BEGIN A-----\nQQ==\n-----END A-----";
+        for joint in ["", " ", "\u{feff}", "\n\u{feff}"] {
+            assert_eq!(mend_pem(&[block; 3].join(joint)), [block; 3].join("\n"));
+        }
+        let comment = "# -----BEGIN A-----\r\n";
+        assert_eq!(mend_pem(comment), comment);
     }
 
     #[test]

@@ -6,9 +6,11 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use shoal_proto::certificate::KeyPair;
+use shoal_proto::text::mend_pem;
 use shoal_proto::time::Timestamp;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::FromDer as _;
 
 /// A certificate may have been made a moment ago, on a machine whose clock is ahead.
 const CLOCK_SKEW: Duration = Duration::from_mins(5);
@@ -81,20 +83,25 @@ pub fn inspect<'a>(
     })
 }
 
-/// Editors on Windows put a mark before each file, so joined files have one in the middle, too.
-fn without_marks(text: &str) -> String {
-    text.replace('\u{feff}', "")
+/// Returns the name of the first certificate's issuer if the chain lacks its certificate.
+pub fn missing_issuer(chain: &str) -> Option<String> {
+    let encoded = certificates(chain);
+    let parsed = encoded.iter().map(|der| X509Certificate::from_der(der));
+    let chain = Vec::from_iter(parsed.flatten().map(|(_, certificate)| certificate));
+    let issuer = chain.first()?.issuer().to_string();
+    let is_present = chain.iter().any(|one| one.subject().to_string() == issuer);
+    (!is_present).then_some(issuer)
 }
 
 /// Returns nothing if a block is damaged, because a chain with a gap fails in some clients only.
 pub(crate) fn certificates(text: &str) -> Vec<CertificateDer<'static>> {
-    let text = without_marks(text);
+    let text = mend_pem(text);
     let all: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     all.unwrap_or_default()
 }
 
 fn key(text: &str) -> Result<PrivateKeyDer<'static>, Flaw> {
-    PrivateKeyDer::from_pem_slice(without_marks(text).as_bytes()).map_err(|_| {
+    PrivateKeyDer::from_pem_slice(mend_pem(text).as_bytes()).map_err(|_| {
         if text.contains("ENCRYPTED") {
             Flaw::EncryptedKey
         } else {
@@ -147,6 +154,23 @@ mod tests {
             };
             assert!(inspect(&joined, ["example.com"]).is_ok());
         }
+    }
+
+    #[test]
+    fn parts_without_a_line_break_between_them_are_all_read() {
+        let [pair, other] = ["a.test", "b.test"].map(own);
+        let parts = [&pair.chain, &other.chain, &pair.key].map(|part| part.0.trim_end());
+        let joined = KeyPair {
+            chain: Private(parts.concat()),
+            key: Private(parts.concat()),
+        };
+        assert!(inspect(&joined, ["a.test"]).is_ok());
+        assert_eq!(certificates(&joined.chain.0).len(), 2);
+    }
+
+    #[test]
+    fn a_self_signed_certificate_lacks_no_issuer() {
+        assert_eq!(missing_issuer(&own("a.test").chain.0), None);
     }
 
     #[test]

@@ -15,7 +15,7 @@ mod session;
 mod transport;
 
 pub use self::error::{Error, Loss, RetryAfter};
-pub use self::inspect::{Facts, Flaw, inspect};
+pub use self::inspect::{Facts, Flaw, inspect, missing_issuer};
 pub use self::self_check::self_check;
 pub use self::session::{Session, Window, register};
 pub use self::transport::Server;

@@ -69,7 +69,7 @@ impl Admission {
         // A caller without the right must not make the manager load images. Nor may it get a plan, which would tell
         // whether a guess matches the secret of another stack.
         check_change(caller, &manager.local(), &mut request)?;
-        own_certificates::check(&manager.local(), &request, manager.now())?;
+        let of_certificates = own_certificates::check(&manager.local(), &request, manager.now())?;
         let asks_registries = !digests.avoids_registries;
         let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
@@ -77,6 +77,7 @@ impl Admission {
         let specs = Vec::from_iter(new_specs(&mut request).into_iter().map(|spec| &*spec));
         let anonymous = anonymous::warnings(&self.engine, manager, &specs, asks_registries);
         warnings.extend(Box::pin(anonymous).await);
+        warnings.extend(of_certificates);
         warnings.extend(Box::pin(volume_options::warnings(manager, &specs)).await);
 
         Ok(Admitted {

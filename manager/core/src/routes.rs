@@ -10,6 +10,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Secret, Service};
 use shoal_proto::route::{OwnCertificate, is_local};
 use shoal_proto::spec::{SecretReference, ServiceSpec};
+use shoal_proto::text::mend_pem;
 
 use crate::constraint;
 use crate::store::Store;
@@ -67,9 +68,8 @@ pub fn presented(store: &Store, host: &str) -> Option<KeyPair> {
 fn own_pair(store: &Store, spec: &ServiceSpec, own: &OwnCertificate) -> Option<KeyPair> {
     let text = |name: &str| {
         let secret: &Secret = store.secret(secret_named(spec, name)?.id)?;
-        // Each of several joined files can begin with a byte order mark.
-        let text = String::from_utf8_lossy(&secret.spec.data).replace('\u{feff}', "");
-        Some(Private(text))
+        let text = String::from_utf8_lossy(&secret.spec.data);
+        Some(Private(mend_pem(&text)))
     };
     Some(KeyPair {
         chain: text(&own.chain)?,

@@ -141,7 +141,7 @@ fn describe(rotation: &RootRotation) -> Option<String> {
 fn read_pem(path: &str) -> anyhow::Result<String> {
     let text = shoal_proto::text::read(path).with_context(|| format!("cannot read {path}"))?;
     anyhow::ensure!(text.contains("-----BEGIN "), "{path} is not in PEM format");
-    Ok(text)
+    Ok(shoal_proto::text::mend_pem(&text))
 }
 
 /// Replaces the external CAs of a spec, unless there is no flag.

@@ -1,6 +1,8 @@
 //! Refuses a service whose own certificate no client would accept. The leader cannot read certificates.
 
-use shoal_acme::{Flaw, inspect};
+use std::collections::BTreeSet;
+
+use shoal_acme::{Flaw, inspect, missing_issuer};
 use shoal_manager_core::routes::secret_named;
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{KeyPair, Private};
@@ -10,19 +12,25 @@ use shoal_proto::route::Route;
 use shoal_proto::spec::{SecretReference, SecretSpec, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
+/// Returns warnings about the certificates that only some clients would accept.
 pub(super) fn check(
     store: &Store,
     request: &ControlRequest,
     now: Timestamp,
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut warnings = BTreeSet::new();
     match request {
         ControlRequest::CreateService(spec) | ControlRequest::UpdateService { spec, .. } => {
-            check_spec(store, spec, None, now)
+            warnings = check_spec(store, spec, None, now)?;
         }
-        ControlRequest::DeployStack(stack) => (stack.services.iter())
-            .try_for_each(|service| check_spec(store, &service.spec, Some(&stack.secrets), now)),
-        _ => Ok(()),
+        ControlRequest::DeployStack(stack) => {
+            for service in &stack.services {
+                warnings.extend(check_spec(store, &service.spec, Some(&stack.secrets), now)?);
+            }
+        }
+        _ => {}
     }
+    Ok(warnings)
 }
 
 /// `of_stack` has the secrets of a deployment; `None` for a single service.
@@ -31,7 +39,8 @@ fn check_spec(
     spec: &ServiceSpec,
     of_stack: Option<&[SecretSpec]>,
     now: Timestamp,
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut warnings = BTreeSet::new();
     for route in &spec.routes {
         // The leader refuses a route whose secrets are missing.
         let Some(pair) = pair_of(store, spec, route, of_stack) else {
@@ -53,8 +62,15 @@ fn check_spec(
         if !is_in_use {
             facts.check_period(now).map_err(refuse)?;
         }
+        if let Some(issuer) = missing_issuer(&pair.chain.0) {
+            warnings.insert(format!(
+                "service {}: the certificate of {} lacks its chain, so clients fail unless they know \
+                 its issuer {issuer:?}: append the issuer's certificates, as in fullchain.pem",
+                spec.name, route.host
+            ));
+        }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 fn pair_of(
@@ -137,6 +153,24 @@ mod tests {
                 .to_string()
                 .contains("not valid for b.test")
         );
+    }
+
+    #[test]
+    fn a_leaf_without_its_chain_gets_a_warning() {
+        let authority = local::authority(NOW).unwrap();
+        let (pair, _) = local::issue(&authority, "a.test", NOW).unwrap();
+        let warnings = |issuer: &str| {
+            let parts = [&*pair.chain.0, issuer, &*pair.key.0];
+            let new = [SecretSpec {
+                data: parts.map(str::trim_end).concat().into(),
+                ..secret("a.test")
+            }];
+            String::from_iter(check_spec(&Store::default(), &spec(""), Some(&new), NOW).unwrap())
+        };
+        assert_eq!(warnings(&authority.chain.0), "");
+        let warning = warnings("");
+        assert!(warning.contains("a.test lacks its chain"), "{warning}");
+        assert!(warning.contains("Shoal local CA"), "{warning}");
     }
 
     #[test]

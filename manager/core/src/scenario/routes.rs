@@ -221,7 +221,9 @@ fn a_host_keeps_its_own_certificate_until_the_next_is_issued() {
     let mut world = cluster(1);
     let secret = SecretSpec {
         name: "site".into(),
-        data: "\u{feff}own".as_bytes().to_vec(),
+        data: "\u{feff}-----END A----------BEGIN A-----"
+            .as_bytes()
+            .to_vec(),
         ..SecretSpec::default()
     };
     world.request(ControlRequest::CreateSecret(secret)).unwrap();
@@ -237,9 +239,10 @@ fn a_host_keeps_its_own_certificate_until_the_next_is_issued() {
     }));
 
     let chain = |world: &World| presented(&world.store, "example.com").unwrap().chain.0;
-    assert_eq!(chain(&world), "own");
+    let mended = "-----END A-----\n-----BEGIN A-----";
+    assert_eq!(chain(&world), mended);
     world.update(web, |spec| spec.routes[0].certificate = None);
-    assert_eq!(chain(&world), "own");
+    assert_eq!(chain(&world), mended);
     issue(&mut world, "example.com", "ordered");
     assert_eq!(chain(&world), "ordered");
 }

@@ -114,10 +114,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Certifi
     Ok(found)
 }
 
-/// Reads a PEM file. A chain that was joined from several files can have a byte-order mark before each
-/// certificate, which would hide it.
 fn read_pem(path: &Path) -> io::Result<String> {
-    Ok(shoal_proto::text::read(path)?.replace('\u{feff}', ""))
+    shoal_proto::text::read(path).map(|text| shoal_proto::text::mend_pem(&text))
 }
 
 /// Returns whether a PEM file contains an encrypted key, in the form of PKCS#8 or in the older form of
@@ -238,6 +236,14 @@ mod tests {
             let found = certificates(file.path()).unwrap();
             assert_eq!(found, [made.cert.der().clone(), made.cert.der().clone()]);
         }
+    }
+
+    #[test]
+    fn a_key_is_found_directly_behind_a_certificate() {
+        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let joined = made.cert.pem().trim_end().to_owned() + &made.signing_key.serialize_pem();
+        let key = read(&joined).unwrap();
+        assert_eq!(key.secret_der(), made.signing_key.serialize_der());
     }
 
     #[test]
