@@ -62,6 +62,17 @@ impl Calendar {
         })
     }
 
+    /// Fails if the expression names no time at all, as with the 30th of February.
+    pub(crate) fn check_comes(&self, setting: &str) -> Result<(), Failure> {
+        // An expression names no year, so one that has ever matched will match again.
+        match self.after(Timestamp::ZERO) {
+            Some(_) => Ok(()),
+            None => Err(Failure::invalid(format!(
+                "{setting} names a day that does not exist"
+            ))),
+        }
+    }
+
     /// Returns the first time after `time`; `None` if there is none.
     pub(crate) fn after(&self, time: Timestamp) -> Option<Timestamp> {
         let second = time.0.div_euclid(1_000_000_000);

@@ -54,7 +54,7 @@ fn change_cluster(store: &Store, change: impl FnOnce(&mut Cluster)) -> Vec<Chang
 fn put_target(store: &Store, name: &str, target: &Target) -> Result<Vec<Change>, Failure> {
     backups::check_confirmed(store)?;
     validate::dns_name(name)?;
-    backups::calendar(&target.schedule, target, "--schedule")?;
+    backups::calendar(&target.schedule, target, "--schedule")?.check_comes("--schedule")?;
     if store.backup_target(name).is_some() {
         return Err(name_conflict("backup target", name));
     }

@@ -3,7 +3,6 @@
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{JOB_TIMEOUT, REBALANCE, SCHEDULE, UPDATE_CANARY};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::time::Timestamp;
 
 use crate::calendar::Calendar;
 
@@ -55,13 +54,8 @@ fn job(spec: &ServiceSpec) -> Result<(), Failure> {
         }
     }
 
-    // An expression names no year, so one that has ever matched will match again.
-    if Calendar::of(&spec.schedule)?
-        .is_some_and(|calendar| calendar.after(Timestamp::ZERO).is_none())
-    {
-        return Err(Failure::invalid(format!(
-            "{SCHEDULE} names a day that does not exist"
-        )));
+    if let Some(calendar) = Calendar::of(&spec.schedule)? {
+        calendar.check_comes(SCHEDULE)?;
     }
     Ok(())
 }

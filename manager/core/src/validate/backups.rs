@@ -25,8 +25,13 @@ pub(super) fn check(
     let refuse = |reason: String| Err(Failure::invalid(reason));
     let has_volumes = spec.task.container.named_volumes().next().is_some();
 
-    if let Some(cron) = schedule {
-        Calendar::new((cron, BACKUP_SCHEDULE), None)?;
+    // Release 0.4 has stored schedules that never come. They must block neither updates nor a rollback.
+    let has_schedule = |stored: &ServiceSpec| stored.backup.schedule == *schedule;
+    let is_stored = own.is_some_and(|own| {
+        has_schedule(&own.spec) || own.previous_spec.as_deref().is_some_and(has_schedule)
+    });
+    if let Some(cron) = schedule.as_ref().filter(|_| !is_stored) {
+        Calendar::new((cron, BACKUP_SCHEDULE), None)?.check_comes(BACKUP_SCHEDULE)?;
     }
     // A removed target must not block other updates.
     let is_new = own.is_none_or(|own| own.spec.backup.target != *target);

@@ -226,6 +226,43 @@ fn settings_that_protect_nothing_are_refused() {
 }
 
 #[test]
+fn a_schedule_that_never_comes_is_refused_unless_it_is_stored() {
+    const NEVER: &str = "0 2 30 2 *";
+    let (mut site, id) = Site::protecting(saved(single("db")));
+    let mut target = site.world.store.backup_target("shelf").unwrap().clone();
+    target.schedule = NEVER.into();
+    let put = BackupRequest::PutTarget {
+        name: "attic".into(),
+        target: Box::new(target),
+    };
+    let refusal = site.world.request(ControlRequest::Backups(put));
+    assert_eq!(
+        refusal.unwrap_err().message,
+        "--schedule names a day that does not exist"
+    );
+
+    let store = &site.world.store;
+    let mut service = shoal_proto::object::Service::clone(store.service(id).unwrap());
+    let mut spec = service.spec.clone();
+    spec.backup.schedule = Some("0 2 29 2 *".into());
+    crate::validate::service_update(&service, &spec, store).unwrap();
+    spec.backup.schedule = Some(NEVER.into());
+    for refusal in [
+        crate::validate::service(&spec, store),
+        crate::validate::service_update(&service, &spec, store),
+    ] {
+        let message = refusal.unwrap_err().message;
+        assert!(message.starts_with("shoal.backup-schedule names a day"));
+    }
+
+    service.previous_spec = Some(spec.clone().into());
+    crate::validate::service_update(&service, &spec, store).unwrap();
+    service.spec = spec.clone();
+    service.previous_spec = None;
+    crate::validate::service_update(&service, &spec, store).unwrap();
+}
+
+#[test]
 fn standbys_lie_in_other_zones_and_are_replaced_only_after_a_while() {
     let spread = |spec| {
         with_task(spec, |task| {
