@@ -153,6 +153,7 @@ pub enum Location {
         url: String,
         /// Empty if restic asks the server.
         region: String,
+        /// Both keys are values in the syntax of AWS's file of credentials, and may have its quotes.
         key_id: Hidden,
         key: Hidden,
     },
@@ -189,6 +190,9 @@ pub struct Target {
     pub restic: Arc<ServiceSpec>,
     /// The user's password. It also seals the cluster's state, so no worker gets it.
     pub password: Hidden,
+    /// Empty unless a change of `password` has yet to remove their keys. Needs `Feature::PasswordChanges`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_passwords: Vec<Hidden>,
     /// A second password of the repository, for the nodes.
     pub node_password: Hidden,
     /// Id of the repository's key for `node_password`; `None` until the target has passed its test.
@@ -291,9 +295,23 @@ pub enum BackupRequest {
         node: NodeId,
         at: Timestamp,
     },
+    /// Records a step in a change of a target's password. Only leaders with `Feature::PasswordChanges` decode it.
+    Password {
+        name: String,
+        password: Hidden,
+        step: PasswordStep,
+    },
     Note(Box<RunNote>),
     /// Stores what the passing of time and changes of services and nodes mean for the records and the standbys.
     Review,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PasswordStep {
+    /// The password opens the repository, and becomes that of the target.
+    Added,
+    /// The password no longer opens the repository.
+    Removed,
 }
 
 /// The end of a run.

@@ -112,6 +112,7 @@ fn backup_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/backup-targets/{name}/run", Admin => backups::run_target),
         route!(POST "/shoal/v1/backup-targets/{name}/check", Admin => backups::check),
         route!(POST "/shoal/v1/backup-targets/{name}/prune", Admin => backups::prune),
+        route!(POST "/shoal/v1/backup-targets/{name}/password", Admin => backups::change_password),
         route!(GET "/shoal/v1/backups", ListBackups => backups::list),
         route!(POST "/shoal/v1/services/{id}/backup", ChangeService => backups::run_service),
         route!(POST "/shoal/v1/volumes/{name}/restore", ChangeVolume => cluster_volumes::restore),

@@ -14,6 +14,7 @@
 mod files;
 mod folder;
 mod job;
+mod keys;
 mod offer;
 mod order;
 mod point;

@@ -38,10 +38,32 @@ pub enum Order {
     Restore(Restore),
     /// Takes restored volumes from the node that has the target's folder.
     TakeRestored(Point),
-    /// Opens or creates the repository with the user's password, and adds this one for the nodes.
+    /// Like `TakeRestored`, but only offers the copies.
+    BorrowRestored {
+        point: Point,
+        ticket: Ticket,
+    },
+    /// Opens or creates the repository with the user's password, and returns the password and the key of the nodes.
+    /// Like all orders with a user's password, it goes only to the manager's own node.
     Prepare {
         repository: Repository,
-        node_password: Hidden,
+        /// The reason why a missing repository must not be created; `None` if it may.
+        objection: Option<String>,
+    },
+    /// Adds a key for a user's password, unless the repository has one.
+    AddKey {
+        repository: Repository,
+        password: Hidden,
+    },
+    /// Returns a key that a user's password opens, or an empty id.
+    FindKey {
+        repository: Repository,
+        password: Hidden,
+    },
+    /// Needs `Feature::PasswordChanges` of the node.
+    RemoveKey {
+        repository: Repository,
+        id: String,
     },
     /// Adds the missing ones of these files to a folder, and returns its `config` and its keys.
     Keys {
@@ -184,6 +206,8 @@ pub struct Outcome {
     pub sent_bytes: u64,
     /// Id of the new snapshot or key.
     pub id: String,
+    #[serde(skip)]
+    pub node_password: Hidden,
     pub snapshots: Vec<Saved>,
     pub files: KeyFiles,
     /// The parts that a point lacks, each as a message.

@@ -8,19 +8,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
-use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-use crate::folder::{is_key_id, make_folder};
 use crate::job::Job;
 use crate::order::{Outcome, Repository, Saved};
-use crate::restic::{self, Call, DATA, Exit, LOCKED, NEW_PASSWORD};
+use crate::restic::{self, Call, DATA, Exit, LOCKED};
 
 /// Earlier versions fill holes, and have no exit codes for the cases that need a cure.
 const OLDEST_VERSION: (u32, u32) = (0, 18);
-/// Time limit for a small question.
-const ANSWER: Duration = Duration::from_secs(30);
 const LISTING: Duration = Duration::from_mins(5);
 const INCOMPLETE: i64 = 3;
 /// Number of snapshots on one command line.
@@ -46,16 +42,20 @@ impl<'a> Restic<'a> {
         Ok(Self { job, repository })
     }
 
-    async fn run(&self, call: &Call<'_>) -> Result<Exit, Failure> {
+    pub(crate) async fn run(&self, call: &Call<'_>) -> Result<Exit, Failure> {
         restic::run(self.job, self.repository, call).await
     }
 
-    async fn output(&self, call: &Call<'_>) -> Result<String, Failure> {
+    pub(crate) async fn output(&self, call: &Call<'_>) -> Result<String, Failure> {
         self.run(call).await?.success(self.repository)
     }
 
     /// Removes the locks that killed runs have left half an hour ago, and waits for the others.
-    async fn run_locked(&self, mut call: Call<'_>, patience: &str) -> Result<Exit, Failure> {
+    pub(crate) async fn run_locked(
+        &self,
+        mut call: Call<'_>,
+        patience: &str,
+    ) -> Result<Exit, Failure> {
         let exit = self.run(&call).await?;
         if exit.code != LOCKED {
             return Ok(exit);
@@ -65,35 +65,9 @@ impl<'a> Restic<'a> {
         self.run(&call).await
     }
 
-    /// Returns the id of the new key.
-    pub(crate) async fn prepare(&self, node_password: &Hidden) -> Result<String, Failure> {
-        if let Location::Folder { path, .. } = &self.repository.location {
-            make_folder(path).await?;
-        }
-        let limited = |words| Call {
-            limit: Some(ANSWER),
-            ..Call::of(words)
-        };
-
-        self.job.begin("opening the repository");
-        check_version(
-            &self.output(&limited("version")).await?,
-            &self.repository.image.name,
-        )?;
-        // Only `init` copes with a missing bucket, and it refuses to replace a repository.
-        let created = self.run(&limited("init")).await?;
-        if created.code != 0 && !created.has_said("already") {
-            created.success(self.repository)?;
-        }
-
-        self.job.begin("writing a key for the nodes");
-        let mut call = limited("key add --user shoal --host nodes --new-password-file");
-        call.arguments.push(NEW_PASSWORD.to_owned());
-        call.new_password = Some(node_password);
-        let output = self.output(&call).await?;
-        let id = output.split_whitespace().find(|word| is_key_id(word));
-        id.map(str::to_owned)
-            .ok_or_else(|| Failure::unavailable("restic has not named the new key"))
+    pub(crate) async fn check_version(&self) -> Result<(), Failure> {
+        let output = self.output(&Call::brief("version")).await?;
+        check_version(&output, &self.repository.image.name)
     }
 
     pub(crate) async fn save(
@@ -173,10 +147,7 @@ impl<'a> Restic<'a> {
 
     pub(crate) async fn open(&self) -> Result<(), Failure> {
         self.job.begin("opening the repository");
-        let call = Call {
-            limit: Some(ANSWER),
-            ..Call::of("cat config --no-lock")
-        };
+        let call = Call::brief("cat config --no-lock");
         self.output(&call).await.map(drop)
     }
 

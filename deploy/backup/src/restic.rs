@@ -30,11 +30,13 @@ const LABEL: &str = "shoal.restic";
 
 /// Time in which an interrupted restic removes its lock.
 const GRACE: Duration = Duration::from_secs(10);
+/// Time limit for a small question.
+const ANSWER: Duration = Duration::from_secs(30);
 const LONGEST_OUTPUT_BYTES: usize = 64 << 20;
 
 const NO_REPOSITORY: i64 = 10;
 pub(crate) const LOCKED: i64 = 11;
-const WRONG_PASSWORD: i64 = 12;
+pub(crate) const WRONG_PASSWORD: i64 = 12;
 
 /// The end of a program's messages.
 #[derive(Default)]
@@ -102,6 +104,8 @@ pub(crate) struct Call<'a> {
     pub(crate) new_password: Option<&'a Hidden>,
     /// Restic tries a silent server for a quarter of an hour. `None` lets it.
     pub(crate) limit: Option<Duration>,
+    /// Whether a missing bucket ends the call at once. Restic would try it as it tries a silent server.
+    pub(crate) needs_bucket: bool,
 }
 
 impl Call<'_> {
@@ -110,6 +114,14 @@ impl Call<'_> {
         Self {
             arguments: words.split(' ').map(str::to_owned).collect(),
             ..Self::default()
+        }
+    }
+
+    /// Returns a call that moves no data, and so has to end soon.
+    pub(crate) fn brief(words: &str) -> Self {
+        Self {
+            limit: Some(ANSWER),
+            ..Self::of(words)
         }
     }
 }
@@ -137,6 +149,9 @@ impl Exit {
             )),
             NO_REPOSITORY => Failure::not_found(format!(
                 "{location} has no backups: check the name, and that a folder's disk is mounted"
+            )),
+            _ if self.has_said("maximum number of keys") => Failure::conflict(format!(
+                "{location} has more than the 20 keys that restic tries: remove unused ones with `restic key remove`"
             )),
             code => Failure::unavailable(format!(
                 "restic has exited with {code} for {location}{}",
@@ -170,7 +185,7 @@ pub(crate) async fn run(
         .create(None, request(repository, call, cache))
         .await?
         .id;
-    let exit = supervise(job, &id, repository, call.limit).await;
+    let exit = supervise(job, &id, repository, call).await;
     remove(&job.engine, &id).await;
     exit
 }
@@ -179,7 +194,7 @@ async fn supervise(
     job: &Job,
     id: &str,
     repository: &Repository,
-    limit: Option<Duration>,
+    call: &Call<'_>,
 ) -> Result<Exit, Failure> {
     let containers = job.engine.containers();
     let options = AttachOptions {
@@ -198,8 +213,8 @@ async fn supervise(
     })?;
 
     let mut exit = Exit::default();
-    let reading =
-        tokio::time::timeout(limit.unwrap_or(Duration::MAX), read(job, output, &mut exit));
+    let limit = call.limit.unwrap_or(Duration::MAX);
+    let reading = tokio::time::timeout(limit, read(job, call, output, &mut exit));
     let stop = match job.cancel.run_until_cancelled(reading).await {
         Some(Ok(Ok(()))) => {
             exit.code = waiting.await.status_code;
@@ -219,11 +234,19 @@ async fn supervise(
     Err(stop)
 }
 
-async fn read(job: &Job, mut output: OutputStream, exit: &mut Exit) -> Result<(), Failure> {
+async fn read(
+    job: &Job,
+    call: &Call<'_>,
+    mut output: OutputStream,
+    exit: &mut Exit,
+) -> Result<(), Failure> {
     let mut pending = Vec::new();
     while let Some(frame) = output.next().await.transpose()? {
         if frame.output == OutputKind::Stderr {
             exit.errors.push(&frame.data);
+            if call.needs_bucket && exit.has_said("bucket does not exist") {
+                return Err(Failure::not_found("the bucket does not exist"));
+            }
             continue;
         }
         for piece in frame.data.split_inclusive(|byte| *byte == b'\n') {

@@ -16,13 +16,19 @@ use crate::standby;
 /// Takes the volumes that another node has restored.
 pub(crate) async fn take(job: &Job, mut point: Point) -> Result<(), Failure> {
     point.items = described(job, point.items);
-    let spares = job.take(&[Role::Restored], &point.items).await?;
-    let fetched = standby::fetch(job, &point, &spares).await;
-    fetched.inspect_err(|_| discard(spares.clone()))?;
+    let spares = receive(job, &point).await?;
     for_each(&point.items, &spares, move |_, spare| {
         spare.finish(point.at)
     })
     .await
+}
+
+/// Returns copies of the data that another node has restored.
+pub(crate) async fn receive(job: &Job, point: &Point) -> Result<Vec<Arc<Spare>>, Failure> {
+    let spares = job.take(&[Role::Restored], &point.items).await?;
+    let fetched = standby::fetch(job, point, &spares).await;
+    fetched.inspect_err(|_| discard(spares.clone()))?;
+    Ok(spares)
 }
 
 /// Gives restored volumes the labels of those that they replace on this node.

@@ -23,7 +23,7 @@ use crate::job::{Job, Membership, begin_change, for_each};
 use crate::offer::{Offer, Offered, discard};
 use crate::order::{Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket};
 use crate::repository::Restic;
-use crate::{files, point, restic, restore, standby};
+use crate::{files, keys, point, restic, restore, standby};
 
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 
@@ -154,15 +154,22 @@ impl Worker {
             } => return self.save(job, &repository, &point, &host, &tags).await,
             Order::Restore(order) => outcome.point = Some(self.restore(job, order).await?),
             Order::TakeRestored(point) => restore::take(job, point).await?,
+            Order::BorrowRestored { point, ticket } => {
+                outcome.point = Some(self.borrow_restored(job, point, ticket).await?);
+            }
             Order::Prepare {
                 repository,
-                node_password,
-            } => {
-                outcome.id = Restic::new(job, &repository)
-                    .await?
-                    .prepare(&node_password)
-                    .await?;
-            }
+                objection,
+            } => return keys::prepare(job, &repository, objection).await,
+            Order::AddKey {
+                repository,
+                password,
+            } => keys::add_for_user(job, &repository, &password).await?,
+            Order::FindKey {
+                repository,
+                password,
+            } => outcome.id = (keys::find(job, &repository, &password).await?).unwrap_or_default(),
+            Order::RemoveKey { repository, id } => keys::remove(job, &repository, &id).await?,
             Order::Keys { path, files } => outcome.files = exchange_keys(&path, files).await?,
             Order::Open(repository) => Restic::new(job, &repository).await?.open().await?,
             Order::Mark {
@@ -209,6 +216,22 @@ impl Worker {
             spares,
             at,
             is_temporary: !stays,
+            ended: job.cancel.clone(),
+        }))
+    }
+
+    async fn borrow_restored(
+        &self,
+        job: &Job,
+        point: Point,
+        ticket: Ticket,
+    ) -> Result<Point, Failure> {
+        Ok(self.offer(Offer {
+            ticket,
+            spares: restore::receive(job, &point).await?,
+            items: point.items,
+            at: point.at,
+            is_temporary: true,
             ended: job.cancel.clone(),
         }))
     }

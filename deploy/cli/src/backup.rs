@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod events;
+pub(crate) mod password;
 mod target;
 
 use clap::{Args, Subcommand};

@@ -145,23 +145,36 @@ fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
             rest,
         });
     };
-    let value = value.trim_start_matches(BLANKS);
-    let (template, rest) = if let Some(inner) = value.strip_prefix('\'') {
-        let (inner, rest) = until_quote(inner, '\'')?;
-        (inner.replace("\\'", "'").replace('$', "$$"), rest)
-    } else if let Some(inner) = value.strip_prefix('"') {
-        let (inner, rest) = until_quote(inner, '"')?;
-        (unescape(inner), rest)
-    } else {
-        let (line, rest) = split_line(value);
-        let value = line.split_once(" #").map_or(line, |(value, _)| value);
-        (value.trim_end().to_owned(), rest)
-    };
+    let (template, rest) = split_value(value, "$$")?;
     Ok(Statement {
         name,
         template: Some(template),
         rest,
     })
+}
+
+/// Returns the value at the start of a text, and the rest. `dollar` replaces each quoted or escaped dollar sign.
+fn split_value<'a>(text: &'a str, dollar: &str) -> Result<(String, &'a str), &'static str> {
+    let value = text.trim_start_matches(BLANKS);
+    Ok(if let Some(inner) = value.strip_prefix('\'') {
+        let (inner, rest) = until_quote(inner, '\'')?;
+        (inner.replace("\\'", "'").replace('$', dollar), rest)
+    } else if let Some(inner) = value.strip_prefix('"') {
+        let (inner, rest) = until_quote(inner, '"')?;
+        (unescape(inner, dollar), rest)
+    } else {
+        let (line, rest) = split_line(value);
+        let value = line.split_once(" #").map_or(line, |(value, _)| value);
+        (value.trim_end().to_owned(), rest)
+    })
+}
+
+/// Reads the text after `=` in one line of an env file, with its quotes and its comment. Replaces no variables.
+pub fn env_value(text: &str) -> Result<String, &'static str> {
+    match split_value(text, "$")? {
+        (value, rest) if skip_comments(rest).is_empty() => Ok(value),
+        _ => Err("the value goes on after its closing quote"),
+    }
 }
 
 /// Splits a text at the first quote that no backslash escapes.
@@ -177,7 +190,7 @@ fn until_quote(text: &str, quote: char) -> Result<(&str, &str), &'static str> {
 }
 
 /// Replaces the escape sequences between double quotes. Unknown sequences stay.
-fn unescape(text: &str) -> String {
+fn unescape(text: &str, dollar: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -197,9 +210,9 @@ fn unescape(text: &str) -> String {
             _ => ('\\', 0),
         };
         plain.push_str(before);
-        plain.push(character);
-        if character == '$' {
-            plain.push('$');
+        match character {
+            '$' => plain.push_str(dollar),
+            _ => plain.push(character),
         }
         rest = &after[length..];
     }

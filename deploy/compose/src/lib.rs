@@ -38,6 +38,7 @@ mod units;
 mod yaml;
 
 pub use diagnostic::{Diagnostic, Position};
+pub use dotenv::env_value;
 pub use load::load;
 pub use options::{Files, Options, Skip};
 pub use project::{Project, VariableUse};

@@ -184,6 +184,10 @@ checks! {
         "a backup has failed or is late";
     BACKUP_NODE = "backup-node", Warning,
         "the loss of one node would lose both a volume and its backups";
+    BACKUP_PASSWORD = "backup-password", Error,
+        "the password of a backup target is the first line of a PEM file, which everybody knows";
+    BACKUP_PASSWORD_CHANGE = "backup-password-change", Warning,
+        "the change of a target's password has not ended, so the former one may still open it";
     STANDBY_COPY = "standby-copy", Warning,
         "a standby copy has failed, is late, or has no node";
     RESTORE_UNCONFIRMED = "restore-unconfirmed", Warning,

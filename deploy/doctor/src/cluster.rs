@@ -1,6 +1,7 @@
 //! The checks that need the cluster's store, or the answers of several nodes.
 
 mod answer;
+mod backup_passwords;
 mod clocks;
 mod managers;
 mod passwords;
@@ -25,6 +26,7 @@ use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 pub use self::answer::{Answer, FailedDial};
+pub use self::backup_passwords::PasswordFault;
 pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
 pub use self::routes::{CertificateFault, CertificateTrouble};
@@ -51,6 +53,8 @@ pub struct Cluster {
     pub default_affinity: Option<VolumeAffinity>,
     /// Whether the cluster's state goes to a backup target, whose own troubles are among those of the volumes.
     pub has_state_target: bool,
+    /// By the name of the backup target.
+    pub backup_passwords: BTreeMap<String, PasswordFault>,
     pub volume_troubles: Vec<VolumeTrouble>,
     pub certificate_troubles: Vec<CertificateTrouble>,
     pub problems: Vec<Problem>,
@@ -142,6 +146,7 @@ impl Cluster {
         }));
         findings.extend(services::check(self));
         findings.extend(volumes::check(self));
+        findings.extend(self.backup_passwords.iter().map(backup_passwords::check));
         findings.extend(self.certificate_troubles.iter().map(routes::check));
         findings.extend(problems::check(&self.problems, &findings));
 

@@ -6,6 +6,8 @@
 
 mod call;
 mod catalog;
+mod keys;
+mod password;
 mod restore;
 mod run;
 mod schedule;

@@ -1,5 +1,6 @@
 //! Backups of volumes with the real restic, to a folder on another node.
 
+mod password;
 mod points;
 mod site;
 mod standby;
@@ -234,6 +235,8 @@ fn a_schedule_saves_the_output_of_a_command_and_its_failure_is_a_problem() -> an
     shoal(&lab, "backup restore shop_db.1.dump --as copy --node m1")?;
     ensure!(fs::read_to_string(lab.volume_folder("m1", "copy")? + "dump")? == "begin\norders\n");
     the_command_and_its_output_follow_the_rights(&lab)?;
+
+    password::replace_a_pem_header(&lab)?;
     lab.down()
 }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::Validity;
 use shoal_doctor::cluster::{
-    CertificateFault, CertificateTrouble, Cluster, Manager, Node, Outcome, Overlay, Service,
-    VolumeFault, VolumeTrouble,
+    CertificateFault, CertificateTrouble, Cluster, Manager, Node, Outcome, Overlay, PasswordFault,
+    Service, VolumeFault, VolumeTrouble,
 };
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
@@ -66,6 +66,9 @@ impl View {
                 .allows(Feature::Volumes)
                 .then(|| stored.default_volume_affinity());
             cluster.has_state_target = stored.backup_targets.values().any(|one| one.has_state);
+            cluster.backup_passwords = (stored.backup_targets.iter())
+                .filter_map(|(name, one)| Some((name.clone(), PasswordFault::of(one)?)))
+                .collect();
             cluster.users = stored.users.clone();
             cluster.data_path_port = stored.pools.data_path_port;
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use http::StatusCode;
 use serde::Serialize;
-use shoal_api_types::{BackupAccess, NewBackupTarget};
+use shoal_api_types::{BackupAccess, NewBackupPassword, NewBackupTarget};
 use shoal_manager_core::backups::Subject;
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_operations::backups::{self, Backups, Reporter, Selection};
@@ -96,6 +96,19 @@ pub(crate) async fn add_target(context: Arc<Context>, mut request: Request) -> A
                 .add_target(cluster.manager(), wanted, node, auth, &reporter)
                 .await
         })
+    }))
+}
+
+pub(crate) async fn change_password(context: Arc<Context>, mut request: Request) -> Answer {
+    let wanted: NewBackupPassword = request.json().await?;
+    let cluster = open(&context).await?;
+    cluster.require(Feature::PasswordChanges, "changing a target's password")?;
+    let name = request.id().to_owned();
+    Ok(reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .change_password(cluster.manager(), &name, &wanted.password, &reporter)
+            .await
     }))
 }
 

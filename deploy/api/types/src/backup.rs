@@ -30,6 +30,8 @@ pub struct BackupAccess {
     /// `s3:` with an address and a bucket, or the absolute path of a folder.
     pub location: String,
     pub password: Hidden,
+    /// Opens the states from before a change of the password, in a restore; empty if there is none.
+    pub former_password: Hidden,
     #[serde(rename = "AccessKeyID")]
     pub access_key_id: Hidden,
     pub secret_access_key: Hidden,
@@ -52,6 +54,20 @@ pub struct NewBackupTarget {
     pub keep: String,
     /// Whether the cluster's state stays out of this target.
     pub without_state: bool,
+    /// Whether the password's file has further lines. Such a password only opens a repository that exists.
+    pub has_further_lines: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NewBackupPassword {
+    pub password: Hidden,
+}
+
+impl NewBackupPassword {
+    /// Ends the refusal of a password.
+    pub const CURE: &str = "give --password-file a file with one secret line, or the name of a missing file, \
+        which gets a new password unless --password-saved is set";
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
-//! Reads the password and the keys of a target from files, so that no command line has them.
+//! Reads the keys of a target from a file, so that no command line has them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Args;
@@ -19,14 +19,10 @@ pub(crate) struct AccessFlags {
 }
 
 impl AccessFlags {
-    pub(crate) fn read(
-        &self,
-        location: &str,
-        password_file: &Path,
-    ) -> anyhow::Result<BackupAccess> {
+    pub(crate) fn read(&self, location: &str, password: Hidden) -> anyhow::Result<BackupAccess> {
         let mut access = BackupAccess {
             location: location.to_owned(),
-            password: Hidden::new(password(password_file)?),
+            password,
             image: self.image.as_deref().unwrap_or(DEFAULT_IMAGE).to_owned(),
             ..BackupAccess::default()
         };
@@ -37,14 +33,6 @@ impl AccessFlags {
         }
         Ok(access)
     }
-}
-
-/// Reads the first line of a file.
-pub(crate) fn password(file: &Path) -> anyhow::Result<String> {
-    let unusable = || format!("cannot use the passphrase file {}", file.display());
-    let content = std::fs::read(file).with_context(unusable)?;
-    text::passphrase(&content)
-        .map_err(|reason| crate::exit::fail(1, format!("{}: {reason}", unusable())))
 }
 
 /// Reads the form of env files and shell scripts, and that of `~/.aws/credentials` with one profile.
@@ -58,15 +46,13 @@ fn add_keys(access: &mut BackupAccess, file: &str) -> anyhow::Result<()> {
                 .iter()
                 .any(|name| key.trim().eq_ignore_ascii_case(name))
         });
-        let first = found
-            .next()
-            .map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_owned());
+        let first = found.next().map_or("", |(_, value)| value);
         anyhow::ensure!(
             found.next().is_none(),
             "{} is there twice: keep only one set of keys",
             names[0]
         );
-        Ok(first.unwrap_or_default())
+        shoal_compose::env_value(first).map_err(|reason| anyhow::anyhow!("{}: {reason}", names[0]))
     };
     let required = |name| {
         let found = value(&[name])?;
@@ -99,6 +85,34 @@ mod tests {
             "[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\nregion = r\n",
         ] {
             assert_eq!(keys(file).unwrap(), ["a", "b/c=", "r"], "{file}");
+        }
+    }
+
+    #[test]
+    fn values_have_the_quotes_and_comments_of_an_env_file_but_no_variables() {
+        let secret = |written: &str| {
+            keys(&format!(
+                "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY={written}\r\n"
+            ))
+        };
+        for (written, expected) in [
+            ("a#b;c # note", "a#b;c"),
+            ("'a # b' # note", "a # b"),
+            (r#""'a\"\\""#, r#"'a"\"#),
+            (r#"'"a"'"#, r#""a""#),
+            ("a'", "a'"),
+            ("$HOME$$${", "$HOME$$${"),
+            ("'$a'", "$a"),
+            (r#""\$a$b""#, "$a$b"),
+        ] {
+            assert_eq!(secret(written).unwrap()[1], expected, "{written}");
+        }
+        for (written, cause) in [
+            ("'hunter2", "the value has no closing quote"),
+            ("'hunter'2", "the value goes on after its closing quote"),
+        ] {
+            let refusal = secret(written).unwrap_err().to_string();
+            assert_eq!(refusal, format!("AWS_SECRET_ACCESS_KEY: {cause}"));
         }
     }
 

@@ -1,24 +1,17 @@
 //! The commands `backup target`.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-
-use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use shoal_api_types::{BackupTarget, NewBackupTarget};
-use shoal_kit::entropy::Entropy;
 
 use super::access::AccessFlags;
 use super::events::follow;
+use super::password::PasswordFlags;
 use super::to_the_second;
 use crate::client::escape;
 use crate::context::Context;
-use crate::exit::{Failures, fail};
+use crate::exit::Failures;
 use crate::listing::{Listing, Row, row};
-use crate::{confirm_text, output};
+use crate::output;
 
 const TARGETS: &str = "/shoal/v1/backup-targets";
 
@@ -44,6 +37,7 @@ enum TargetCommand {
     Add(Box<AddArgs>),
     #[command(alias = "list")]
     Ls(ListArgs),
+    Password(PasswordArgs),
     #[command(alias = "remove")]
     Rm(RemoveArgs),
 }
@@ -62,12 +56,8 @@ struct AddArgs {
     /// Node that has the folder; without it, all nodes have to share the folder
     #[arg(long)]
     node: Option<String>,
-    /// File whose first line is the password; a missing file is created with a new one
-    #[arg(long, value_name = "FILE")]
-    password_file: PathBuf,
-    /// State that a copy of the password is kept away from the cluster, instead of being asked
-    #[arg(long)]
-    password_saved: bool,
+    #[command(flatten)]
+    password: PasswordFlags,
     /// Times of the backups, as a cron expression [default: 0 2 * * *]
     #[arg(long, value_name = "CRON")]
     schedule: Option<String>,
@@ -94,6 +84,21 @@ struct ListArgs {
     /// Only display names
     #[arg(short, long)]
     quiet: bool,
+}
+
+/// Change the password of a target
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The cluster's state is saved and verified under the new password before the former key is removed.
+Older states still need the old password. After an interruption, repeat the command.
+Example:
+  shoal backup target password --password-file new.key offsite"
+)]
+struct PasswordArgs {
+    #[command(flatten)]
+    password: PasswordFlags,
+    /// Name of the target
+    name: String,
 }
 
 /// Remove targets from the cluster; their backups stay where they are
@@ -131,6 +136,7 @@ impl TargetArgs {
                 let rows = all(context).await?.iter().map(target_row).collect();
                 LISTING.print(args.format.as_deref(), args.quiet, rows)
             }
+            TargetCommand::Password(args) => args.run(context).await,
             TargetCommand::Rm(args) => {
                 let mut failures = Failures::default();
                 for name in args.target {
@@ -175,27 +181,10 @@ fn target_row(target: &BackupTarget) -> Row {
 
 impl AddArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let file = self.password_file.display();
-        if !self.password_file.exists() {
-            anyhow::ensure!(
-                !self.password_saved,
-                "{file} does not exist, so nobody has saved its password: without --password-saved, it is created"
-            );
-            create_password(&self.password_file)
-                .with_context(|| format!("cannot create {file}"))?;
-            output::note(format!("Wrote a new password to {file}."));
-        }
-        let access = self.access.read(&self.location, &self.password_file)?;
-        let warning = format!(
-            "Without the password in {file}, nobody can restore these backups.\n\
-             Continue only if you have a copy of it away from the cluster, for example in a password manager.\n"
-        );
-        if !self.password_saved && !confirm_text(&warning)? {
-            return Err(fail(
-                1,
-                "no target was added: save the password, and answer y or add --password-saved",
-            ));
-        }
+        let file = self.password.read_or_create()?;
+        let has_further_lines = file.has_further_lines;
+        let access = self.access.read(&self.location, file.password())?;
+        self.password.confirm_saved("no target was added")?;
 
         let target = NewBackupTarget {
             name: self.name,
@@ -205,6 +194,7 @@ impl AddArgs {
             time_zone: self.time_zone.unwrap_or_default(),
             keep: self.keep.unwrap_or_default(),
             without_state: self.without_state,
+            has_further_lines,
         };
         follow(
             context
@@ -216,14 +206,14 @@ impl AddArgs {
     }
 }
 
-fn create_password(path: &Path) -> std::io::Result<()> {
-    let mut bytes = [0; 24];
-    Entropy::from_system().fill(&mut bytes);
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    writeln!(file, "{}", URL_SAFE_NO_PAD.encode(bytes))?;
-    file.sync_all()
+impl PasswordArgs {
+    async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let wanted = self.password.read_or_create()?.new_password()?;
+        self.password
+            .confirm_saved("the password was not changed")?;
+        let request = context
+            .client
+            .post(format!("{}/password", path(&self.name)));
+        follow(request.body(serde_json::to_value(wanted)?)).await
+    }
 }

@@ -8,8 +8,9 @@ use clap::Args;
 use shoal_api_types::{CheckedBackup, NeededImage};
 
 use crate::archive_file::{Keep, save_to};
-use crate::backup::access::{AccessFlags, password};
+use crate::backup::access::AccessFlags;
 use crate::backup::events::follow;
+use crate::backup::password::PasswordFile;
 use crate::backup::until;
 use crate::client::{Request, escape, is_not_found};
 use crate::context::Context;
@@ -116,6 +117,9 @@ pub(super) struct RestoreArgs {
     /// Take the target's last state up to this time
     #[arg(long, value_name = "TIME", requires = "target")]
     at: Option<String>,
+    /// File with the password that the target had at the time of that state
+    #[arg(long, value_name = "FILE", requires = "target")]
+    former_password_file: Option<PathBuf>,
     /// Tell a cluster that was restored from a target that it is no rehearsal
     #[arg(long, conflicts_with_all = ["file", "check", "target"])]
     confirm: bool,
@@ -176,7 +180,11 @@ impl RestoreArgs {
         location: &str,
         password_file: &Path,
     ) -> anyhow::Result<()> {
-        let access = self.access.read(location, password_file)?;
+        let password = PasswordFile::read(password_file)?.password();
+        let mut access = self.access.read(location, password)?;
+        if let Some(file) = &self.former_password_file {
+            access.former_password = PasswordFile::read(file)?.password();
+        }
         let until = until(context, self.at.as_deref())?;
         let image = context
             .client
@@ -253,7 +261,7 @@ async fn print_unlock_key(context: &Context) -> anyhow::Result<()> {
 
 /// Reads a passphrase, which is the first line of the file. Returns it in base64.
 fn passphrase(file: &Path) -> anyhow::Result<String> {
-    Ok(STANDARD.encode(password(file)?))
+    Ok(STANDARD.encode(PasswordFile::read(file)?.password().reveal()))
 }
 
 #[cfg(test)]

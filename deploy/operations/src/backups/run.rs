@@ -12,7 +12,7 @@ use shoal_manager::ManagerHandle;
 use shoal_manager::backup::Passphrase;
 use shoal_manager_core::backups::{self, Data, Subject, retention};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::{BackupRequest, Chore, RunNote, Target};
+use shoal_proto::backup::{BackupRequest, Chore, RunNote};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId, VolumeId};
 use shoal_proto::time::Timestamp;
@@ -85,10 +85,10 @@ pub(super) async fn perform(
 }
 
 impl Run<'_> {
-    async fn source(&self, target: Option<&Target>) -> Result<(Source, Vec<Item>), Failure> {
+    async fn source(&self) -> Result<(Source, Vec<Item>), Failure> {
         let spec = self.subject.spec();
-        Ok(match (&self.subject.data, target) {
-            (Data::Output(task), _) => {
+        Ok(match &self.subject.data {
+            Data::Output(task) => {
                 let source = Source::Output {
                     task: task.id,
                     command: spec.command.unwrap_or_default(),
@@ -100,13 +100,16 @@ impl Run<'_> {
                 let name = output_name(self.subject.service_name(), &self.subject.part);
                 (source, vec![pseudo_item(&name, &key)])
             }
-            (Data::State, Some(target)) => {
+            Data::State => {
                 let backup = self.nodes.manager.backup().await?;
                 let images = backup
                     .needed_images()
                     .into_iter()
                     .map(|image| image.name)
                     .collect();
+                // The password may have changed since the run began.
+                let store = self.nodes.manager.local();
+                let target = target_in(&store, &self.subject.target)?;
                 let passphrase = Passphrase::new(target.password.reveal().to_owned());
                 let write = WriteState(Arc::new(move |file, archives| {
                     let mut backup = backup.clone();
@@ -139,14 +142,9 @@ impl Run<'_> {
         })
     }
 
-    async fn make_point(
-        &mut self,
-        node: NodeId,
-        readers: Vec<NodeId>,
-        target: Option<&Target>,
-    ) -> Result<Ended, Failure> {
+    async fn make_point(&mut self, node: NodeId, readers: Vec<NodeId>) -> Result<Ended, Failure> {
         let now = self.nodes.manager.now();
-        let (source, items) = self.source(target).await?;
+        let (source, items) = self.source().await?;
         let order = Order::Point {
             source,
             items,
@@ -169,7 +167,7 @@ impl Run<'_> {
             .order(runner, Order::Open(repository(target)), &self.reporter)
             .await
             .result?;
-        let offer = self.make_point(source, vec![runner], Some(target)).await?;
+        let offer = self.make_point(source, vec![runner]).await?;
         let point = offer.point()?;
         if offer.outcome()?.bytes == 0
             && subject.runs(self.store).is_some_and(|last| last.bytes > 0)
@@ -227,7 +225,7 @@ impl Run<'_> {
                 "the volume's node is down, or all its standbys are",
             ));
         }
-        let offer = self.make_point(source, readers.clone(), None).await?;
+        let offer = self.make_point(source, readers.clone()).await?;
         let point = offer.point()?;
 
         let send = |reader: &NodeId| {

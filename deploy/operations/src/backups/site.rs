@@ -14,7 +14,7 @@ use shoal_manager_core::backups::restore::awaited;
 use shoal_manager_core::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
 use shoal_node::control::RestoreRequest;
-use shoal_proto::backup::{BackupRequest, DEFAULT_IMAGE, Location};
+use shoal_proto::backup::{BackupRequest, DEFAULT_IMAGE, Hidden, Location, PasswordStep};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Node;
@@ -57,10 +57,19 @@ impl Backups {
         let complete = states
             .iter()
             .find(|one| !one.is_incomplete && one.cluster == state.cluster);
-        if let Some(earlier) = complete.filter(|_| state.is_incomplete) {
-            self.fetch_state(&repository, earlier, reporter).await?;
+        let former = &access.former_password;
+        if let Some(earlier) = complete.filter(|_| state.is_incomplete)
+            && let Err(failure) = self
+                .fetch_state(&repository, former, earlier, reporter)
+                .await
+        {
+            reporter.tell(format!(
+                "cannot take images from an earlier backup: {failure}"
+            ));
         }
-        let mut backup = self.fetch_state(&repository, state, reporter).await?;
+        let mut backup = self
+            .fetch_state(&repository, former, state, reporter)
+            .await?;
         backup.is_for_new_site = true;
         let node = self.admission.node.restore(request, backup).await?;
 
@@ -76,7 +85,12 @@ impl Backups {
             name: state.part.clone(),
             location: location(access, Some(node).filter(|_| is_folder && had_node))?,
         };
-        self.nodes(&manager).request(relocation).await?;
+        let nodes = self.nodes(&manager);
+        nodes.request(relocation).await?;
+        // An older state has a password that no longer opens the repository, and would seal new states with it.
+        nodes
+            .note_password(&state.part, &access.password, PasswordStep::Added)
+            .await?;
         reporter.tell(format!(
             "restored the state of {}, with {} services; {} volumes wait for their data",
             state.at.whole_seconds(),
@@ -112,6 +126,7 @@ impl Backups {
     async fn fetch_state(
         &self,
         repository: &Repository,
+        former_password: &Hidden,
         state: &Snapshot,
         reporter: &Reporter,
     ) -> Result<Backup, Failure> {
@@ -133,10 +148,18 @@ impl Backups {
         offer.outcome()?;
         let offered = self.worker.offered(ticket, None, mark)?;
 
-        // Nodes can write to the repository. Only the seal proves that a manager has made this state.
-        let passphrase = Passphrase::new(repository.password.reveal().to_owned());
-        let backup =
-            Backup::receive(passphrase, read(&offered.folder.join(STATE_FILE)).await?).await?;
+        let mut opened = unseal(&offered.folder, &repository.password).await;
+        if opened.is_err() && !former_password.reveal().is_empty() {
+            opened = unseal(&offered.folder, former_password).await;
+        }
+        let backup = opened.map_err(|failure| Failure {
+            message: format!(
+                "cannot open the state of {}: {failure}; if the target had another password at that time, give \
+                 it with --former-password-file",
+                state.at.whole_seconds()
+            ),
+            ..failure
+        })?;
         for image in backup.needed_images() {
             let loaded = match backup.info.archives.get(&image.name) {
                 Some(digest) => {
@@ -239,6 +262,13 @@ impl Backups {
         }
         self.nodes(manager).request(BackupRequest::Confirm).await
     }
+}
+
+/// Opens the state in a restored folder. Nodes can write to the repository, so only the seal proves that a manager
+/// has made this state.
+pub(super) async fn unseal(folder: &Path, password: &Hidden) -> Result<Backup, Failure> {
+    let passphrase = Passphrase::new(password.reveal().to_owned());
+    Backup::receive(passphrase, read(&folder.join(STATE_FILE)).await?).await
 }
 
 async fn read(path: &Path) -> Result<ReaderStream<tokio::fs::File>, Failure> {

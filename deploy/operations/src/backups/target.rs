@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use shoal_api_types::{BackupAccess, BackupTarget, NewBackupTarget};
-use shoal_backup::{KeyFiles, Order, Repository};
+use shoal_backup::{Order, Repository};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
@@ -18,8 +18,8 @@ use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 
 use super::Backups;
 use super::call::{Nodes, Reporter, repository};
-
-const SHORTEST_PASSWORD: usize = 12;
+use super::keys::Keys;
+use super::password::{check_password, objection};
 
 /// `node` has the folder; `None` if all nodes share it.
 pub(super) fn location(access: &BackupAccess, node: Option<NodeId>) -> Result<Location, Failure> {
@@ -62,10 +62,16 @@ pub(super) fn location(access: &BackupAccess, node: Option<NodeId>) -> Result<Lo
         Some(url) => Ok(Location::S3 {
             url: url.to_owned(),
             region: access.region.clone(),
-            key_id: access.access_key_id.clone(),
-            key: access.secret_access_key.clone(),
+            key_id: quoted(keys[0]),
+            key: quoted(keys[1]),
         }),
     }
+}
+
+/// Restic would end a bare value at `#` or `;`. It takes everything between the first and the last backtick as it is.
+/// The quotes are stored, so nodes of every release write the same file of credentials.
+fn quoted(key: &str) -> Hidden {
+    Hidden::new(format!("`{key}`"))
 }
 
 pub(super) fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
@@ -75,21 +81,6 @@ pub(super) fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
 fn random_text() -> String {
     let entropy = Entropy::from_system();
     std::array::from_fn::<_, 4, _>(|_| format!("{:016x}", entropy.next_u64())).concat()
-}
-
-fn check_password(password: &str) -> Result<(), Failure> {
-    // Restic would drop these characters, and Shoal would not.
-    if password.trim() != password || password.contains(char::is_control) {
-        return Err(Failure::invalid(
-            "the password cannot have control characters, or spaces at its ends",
-        ));
-    }
-    if password.chars().count() < SHORTEST_PASSWORD {
-        return Err(Failure::invalid(format!(
-            "the password protects all secrets of the cluster, and needs at least {SHORTEST_PASSWORD} characters"
-        )));
-    }
-    Ok(())
 }
 
 impl Backups {
@@ -136,7 +127,8 @@ impl Backups {
             location,
             restic: Arc::new(restic),
             password: access.password.clone(),
-            node_password: Hidden::new(random_text()),
+            former_passwords: Vec::new(),
+            node_password: Hidden::default(),
             node_key: None,
             schedule: or_default(&wanted.schedule, DEFAULT_SCHEDULE).to_owned(),
             time_zone: Some(wanted.time_zone.clone()).filter(|zone| !zone.is_empty()),
@@ -152,15 +144,10 @@ impl Backups {
         };
         // Only a stored target lets a node load its image from other nodes.
         put(&target).await?;
-        match test(
-            &nodes,
-            &target,
-            &self.admission.engine.options().exec_root,
-            reporter,
-        )
-        .await
-        {
-            Ok(key) => target.node_key = Some(key),
+        let scratch = &self.admission.engine.options().exec_root;
+        let objection = objection(&access.password, wanted.has_further_lines);
+        match Box::pin(test(&nodes, &target, scratch, objection, reporter)).await {
+            Ok(tested) => target = tested,
             Err(failure) => {
                 drop(
                     nodes
@@ -176,64 +163,42 @@ impl Backups {
     }
 }
 
-/// Writes to the target, and returns the id of the nodes' key.
+/// Writes to the target, and returns it with the password and the key of the nodes.
 async fn test(
     nodes: &Nodes,
     target: &Target,
     scratch: &Path,
+    objection: Option<String>,
     reporter: &Reporter,
-) -> Result<String, Failure> {
+) -> Result<Target, Failure> {
     if let Location::Folder { path, node: None } = &target.location {
         prove_shared(nodes, path, reporter).await?;
     }
-    let own = nodes.manager.node_id();
-    let prepare = async |location| {
-        let order = Order::Prepare {
-            repository: Repository {
-                location,
-                password: target.password.clone(),
-                ..repository(target)
-            },
-            node_password: target.node_password.clone(),
-        };
-        Ok::<_, Failure>(nodes.order(own, order, reporter).await.result?.id)
+    let keys = Keys {
+        nodes,
+        target,
+        scratch,
+        reporter,
     };
-    let Location::Folder {
-        path,
-        node: Some(node),
-    } = &target.location
-    else {
-        return prepare(target.location.clone()).await;
+    let preparation = |repository| Order::Prepare {
+        repository: Repository {
+            password: target.password.clone(),
+            ..repository
+        },
+        objection,
+    };
+    let prepared = keys.order(preparation).await?;
+    let tested = Target {
+        node_password: prepared.node_password,
+        node_key: Some(prepared.id),
+        ..target.clone()
     };
 
-    // The user's password stays on the managers, so restic makes the keys here.
-    let folder = tempfile::tempdir_in(scratch).map_err(|error| Failure::internal(&error))?;
-    let here = &folder.path().display().to_string();
-    let exchange = async |node, path: &String, files| {
-        let order = Order::Keys {
-            path: path.clone(),
-            files,
-        };
-        Ok::<_, Failure>(nodes.order(node, order, reporter).await.result?.files)
-    };
-    exchange(own, here, exchange(*node, path, KeyFiles::new()).await?).await?;
-    let key = prepare(Location::Folder {
-        path: here.clone(),
-        node: None,
-    })
-    .await;
-    let key = key.map_err(|failure| Failure {
-        message: failure.message.replace(here, path),
-        ..failure
-    })?;
-    exchange(*node, path, exchange(own, here, KeyFiles::new()).await?).await?;
-
-    let opening = Order::Open(Repository {
-        key: Some(key.clone()),
-        ..repository(target)
-    });
-    nodes.order(*node, opening, reporter).await.result?;
-    Ok(key)
+    if let Some(node) = target.location.node() {
+        let opening = Order::Open(repository(&tested));
+        nodes.order(node, opening, reporter).await.result?;
+    }
+    Ok(tested)
 }
 
 /// Nodes that come later need no proof, because restic never creates a missing repository for a backup.

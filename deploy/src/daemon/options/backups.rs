@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use shoal_proto::duration;
+use shoal_proto::{duration, text};
 
 use super::settings::Reader;
 
@@ -31,6 +31,15 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<Option<BackupOptions>>
         bail!(
             "backup-to needs either backup-passphrase-file or backup-with-unlock-key, because backups contain \
              the cluster's keys"
+        );
+    }
+    // A file that cannot be read fails later, with its cause.
+    let content = passphrase_file
+        .as_ref()
+        .and_then(|file| std::fs::read(file).ok());
+    if content.is_some_and(|content| text::has_further_lines(&content)) {
+        reader.warn(
+            "only the first line of backup-passphrase-file is the passphrase; its further lines protect nothing",
         );
     }
     let every = duration::positive(every)

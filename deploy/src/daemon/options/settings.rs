@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn warn(&self, text: &'static str) {
+    pub(super) fn warn(&self, text: &'static str) {
         self.warnings.borrow_mut().push(text);
     }
 

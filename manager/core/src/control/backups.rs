@@ -1,6 +1,6 @@
 //! Requests about backups and standby copies.
 
-use shoal_proto::backup::{BackupRequest, Location, Target};
+use shoal_proto::backup::{BackupRequest, Hidden, Location, PasswordStep, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::object::Cluster;
@@ -27,6 +27,11 @@ pub(super) fn plan(
                 target.location = location.clone();
             }
         })),
+        BackupRequest::Password {
+            name,
+            password,
+            step,
+        } => note_password(store, name, password, *step),
         BackupRequest::Promote { id, node, at } => points::promote(store, *id, *node, *at, now),
         BackupRequest::Switch { volumes, node, at } => {
             points::restore(store, volumes, *node, *at, now)
@@ -75,6 +80,29 @@ fn put_target(store: &Store, name: &str, target: &Target) -> Result<Vec<Change>,
         cluster
             .backup_targets
             .insert(name.to_owned(), target.clone());
+    }))
+}
+
+/// A former password stays in the store until its key is gone, so any manager can finish a change.
+fn note_password(
+    store: &Store,
+    name: &str,
+    password: &Hidden,
+    step: PasswordStep,
+) -> Result<Vec<Change>, Failure> {
+    let stored = store.backup_target(name);
+    let mut target = stored.ok_or_else(|| backups::no_target(name))?.clone();
+    if target.password == *password {
+        return Ok(Vec::new());
+    }
+
+    target.former_passwords.retain(|former| former != password);
+    if step == PasswordStep::Added {
+        let former = std::mem::replace(&mut target.password, password.clone());
+        target.former_passwords.push(former);
+    }
+    Ok(change_cluster(store, |cluster| {
+        cluster.backup_targets.insert(name.to_owned(), target);
     }))
 }
 

@@ -11,10 +11,11 @@ use shoal_tests::postgres::Postgres;
 use shoal_tests::servers::backup_tool;
 use shoal_tests::wait::until;
 
+use super::password::PEM;
 use super::refused;
 use crate::volumes::{contains, shoal, until_said};
 
-const KEYS: &str = "AWS_ACCESS_KEY_ID=shop\nAWS_SECRET_ACCESS_KEY=the-secret-of-s3\n";
+const SECRET: &str = "`Winter #2026;$x\\y";
 const EXAMPLE: &str = "s3:https://s3.example.com/shop";
 
 /// Serves the buckets in `folder` on `m1`. Returns the server, and the location of a bucket.
@@ -30,7 +31,7 @@ fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
             "--addr",
             &address,
         ])
-        .args(["--auth-key", "shop,the-secret-of-s3"])
+        .args(["--auth-key", &format!("shop,{SECRET}")])
         .arg(folder)
         .spawn()
         .map(Process)?;
@@ -69,23 +70,77 @@ fn files_of(folder: &Path) -> anyhow::Result<String> {
     .ok()
 }
 
+/// The bucket does not exist yet, which restic would try until its time limit.
+fn add_target(lab: &Lab, arguments: &str) -> anyhow::Result<()> {
+    let flags = lab.prepare_backups()?;
+    let add = format!("backup target add {flags} --password-saved {arguments}");
+    fs::write(format!("{}/key.pem", lab.dir()), PEM)?;
+    let refusal = refused(lab, &add.replace("backup.key", "key.pem"))?;
+    contains(&refusal, &["has no backups yet", "has further lines"])?;
+    shoal(lab, &add).map(drop)
+}
+
+fn create_job(lab: &Lab) -> anyhow::Result<()> {
+    lab.load_image(&["m1"])?;
+    let create = "service create -d --name mail --mode replicated-job -l";
+    let job = ["shoal.schedule=* * * * * *", "page:1", "true"];
+    let words = Vec::from_iter(create.split(' ').chain(job));
+    lab.docker("m1", &words)?.ok().map(drop)
+}
+
+/// Returns the time of the last backup under the former password.
+fn change_password(lab: &Lab, file: &str) -> anyhow::Result<String> {
+    let times = lab
+        .own_cli("m1", "backup ls --format {{.CreatedAt}}")?
+        .ok()?;
+    fs::write(file, "another-password-of-the-test")?;
+    let change = format!("backup target password --password-saved --password-file {file} offsite");
+    contains(&shoal(lab, &change)?, &["cluster: saved", "verified"])?;
+    Ok(times.lines().last().context("no backup")?.to_owned())
+}
+
+/// The new password opens the repository, and the former one the state.
+fn restore_former_state(lab: &Lab, restore: &str) -> anyhow::Result<String> {
+    let restore = format!("{restore} --image {RESTIC}");
+    contains(&refused(lab, &restore)?, &["--former-password-file"])?;
+    let former = format!("{}/backup.key", lab.dir());
+    let told = shoal(lab, &format!("{restore} --former-password-file {former}"))?;
+    // The restored target has taken the new password.
+    contains(
+        &lab.own_cli("m1", "doctor")?.out,
+        &["backup-password-change"],
+    )?;
+    Ok(told)
+}
+
+fn await_rows(lab: &Lab) -> anyhow::Result<()> {
+    let socket = lab.socket("m1");
+    let psql = "service exec db psql -h /data -U postgres -Atc".split(' ');
+    let words = Vec::from_iter(
+        ["-H", &socket]
+            .into_iter()
+            .chain(psql)
+            .chain(["table orders"]),
+    );
+    until(90, "the database has its rows", || {
+        contains(&run(&binary(), &words)?.ok()?, &["book"])
+    })
+    .map(drop)
+}
+
 #[test]
 fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
     let safe = tempfile::tempdir()?;
     let buckets = safe.path().join("buckets");
     fs::create_dir(&buckets)?;
     let keys = safe.path().join("s3.env").display().to_string();
-    fs::write(&keys, KEYS)?;
+    let lines = format!("AWS_ACCESS_KEY_ID=shop # ours\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n");
+    fs::write(&keys, lines)?;
+    let new_key = safe.path().join("new.key").display().to_string();
 
     let lab = Lab::up("backup-site", 1, 1)?;
     let (server, location) = serve_s3(&lab, &buckets)?;
-    let flags = lab.prepare_backups()?;
-    shoal(
-        &lab,
-        &format!(
-            "backup target add {flags} --keys-file {keys} --password-saved offsite {location}"
-        ),
-    )?;
+    add_target(&lab, &format!("--keys-file {keys} offsite {location}"))?;
     let postgres = Postgres::start(&lab, 1, "")?;
     postgres.query("create table orders as select 'book' as item")?;
     shoal(&lab, "node update --label-add disk=fast w1")?;
@@ -94,24 +149,12 @@ fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
         &lab,
         "service update -d --backup offsite --volume-affinity preferred --constraint-add node.labels.disk==fast db",
     )?;
-    lab.load_image(&["m1"])?;
-    let job = [
-        "--mode",
-        "replicated-job",
-        "-l",
-        "shoal.schedule=* * * * * *",
-        "page:1",
-        "true",
-    ];
-    lab.docker(
-        "m1",
-        &[&["service", "create", "-d", "--name", "mail"][..], &job].concat(),
-    )?
-    .ok()?;
+    create_job(&lab)?;
     contains(
         &shoal(&lab, "backup run")?,
         &["db.1: saved", "cluster: saved"],
     )?;
+    let before_change = change_password(&lab, &new_key)?;
     drop((postgres, server));
     lab.down()?;
 
@@ -124,9 +167,9 @@ fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
         .context("not four commands")?;
     let restore = restore
         .replace(EXAMPLE, &location)
-        .replace("backup.key", &format!("{}/backup.key", lab.dir()))
+        .replace("backup.key", &new_key)
         .replace("s3.env", &keys);
-    let told = shoal(&lab, &format!("{restore} --image {RESTIC}"))?;
+    let told = restore_former_state(&lab, &format!("{restore} --at {before_change}"))?;
     contains(&told, &["1 volumes wait", "hold the real secrets"])?;
 
     ensure!(join.starts_with("swarm join --token"));
@@ -149,23 +192,7 @@ fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
         "shoal backup restore --all",
     )?;
     contains(&shoal(&lab, &volumes)?, &["rows: restored on w1"])?;
-    until(90, "the database has its rows", || {
-        let words = [
-            "-H",
-            &lab.socket("m1"),
-            "service",
-            "exec",
-            "db",
-            "psql",
-            "-h",
-            "/data",
-            "-U",
-            "postgres",
-            "-Atc",
-            "table orders",
-        ];
-        contains(&run(&binary(), &words)?.ok()?, &["book"])
-    })?;
+    await_rows(&lab)?;
 
     contains(&lab.own_cli("m1", "doctor")?.out, &["restore-unconfirmed"])?;
     contains(&refused(&lab, "backup run")?, &["changes no backup"])?;

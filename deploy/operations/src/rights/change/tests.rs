@@ -649,6 +649,7 @@ fn store_with_targets(present: &str, floor: &str) -> Store {
             password: Hidden::default(),
             node_password: Hidden::default(),
             node_key: Some("key".into()),
+            former_passwords: Vec::new(),
             schedule: "@daily".into(),
             time_zone: None,
             keep: Retention::parse(keep).unwrap(),

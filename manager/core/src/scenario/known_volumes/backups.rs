@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use shoal_proto::backup::{BackupRequest, Hidden, Location, Retention, RunNote, Target};
+use shoal_proto::backup::{
+    BackupRequest, Hidden, Location, PasswordStep, Retention, RunNote, Target,
+};
 use shoal_proto::id::VolumeId;
 use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
@@ -37,6 +39,7 @@ impl Site {
             },
             restic: Arc::default(),
             password: Hidden::default(),
+            former_passwords: Vec::new(),
             node_password: Hidden::default(),
             node_key: Some("key".into()),
             schedule: "@hourly".into(),
@@ -260,6 +263,35 @@ fn a_schedule_that_never_comes_is_refused_unless_it_is_stored() {
     service.spec = spec.clone();
     service.previous_spec = None;
     crate::validate::service_update(&service, &spec, store).unwrap();
+}
+
+#[test]
+fn a_password_stays_known_until_its_key_is_removed() {
+    use PasswordStep::{Added, Removed};
+
+    let (mut site, _) = Site::protecting(saved(single("db")));
+    for (step, password, current, others) in [
+        (Added, "old", "old", &[""][..]),
+        (Removed, "", "old", &[]),
+        // A change is interrupted and repeated, then overtaken by another, and at last taken back.
+        (Added, "first", "first", &["old"]),
+        (Added, "first", "first", &["old"]),
+        (Added, "second", "second", &["old", "first"]),
+        (Added, "old", "old", &["first", "second"]),
+        (Removed, "old", "old", &["first", "second"]),
+        (Removed, "first", "old", &["second"]),
+        (Removed, "second", "old", &[]),
+    ] {
+        site.order(BackupRequest::Password {
+            name: "shelf".into(),
+            password: Hidden::new(password),
+            step,
+        });
+        let target = site.world.store.backup_target("shelf").unwrap();
+        let known = Vec::from_iter(target.former_passwords.iter().map(Hidden::reveal));
+        assert_eq!(target.password.reveal(), current, "{step:?} {password}");
+        assert_eq!(known, others, "{step:?} {password}");
+    }
 }
 
 #[test]

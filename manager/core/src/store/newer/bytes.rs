@@ -254,6 +254,7 @@ fn target() -> Target {
         },
         restic: Arc::default(),
         password: Hidden::new("a"),
+        former_passwords: vec![Hidden::new("c")],
         node_password: Hidden::new("b"),
         node_key: None,
         schedule: "@daily".into(),

@@ -94,6 +94,11 @@ impl Restrict for Cluster {
         if !Feature::RetentionFloors.is_in(level) {
             self.retention_floors.clear();
         }
+        if !Feature::PasswordChanges.is_in(level) {
+            for target in self.backup_targets.values_mut() {
+                target.former_passwords.clear();
+            }
+        }
         if !Feature::Routes.is_in(level) {
             self.route_keys = RouteKeys::default();
             self.users
