@@ -14,8 +14,7 @@ pub mod release;
 pub mod remove;
 pub mod upgrade;
 
-/// The label of a node that holds its login, as `user@host[:port]`.
-pub const LOGIN_LABEL: &str = "shoal.login";
+pub use shoal_proto::spec::LOGIN_LABEL;
 
 /// Returns the name by which users know a node.
 pub fn name_of(node: &shoal_api_types::Node) -> &str {

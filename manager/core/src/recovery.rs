@@ -17,7 +17,7 @@ use shoal_proto::object::{
     Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Usage, Volume,
     VolumeUser,
 };
-use shoal_proto::spec::{NodeRole, NodeSpec, ServiceMode, VolumeAffinity};
+use shoal_proto::spec::{LOGIN_LABEL, NodeRole, NodeSpec, ServiceMode, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Storage;
 
@@ -37,8 +37,8 @@ pub struct Survivor {
     pub node: NodeId,
     /// Its membership in the new raft group.
     pub member: ManagerMember,
-    /// A node whose labels and availability the survivor takes over if the cluster does not know it
-    /// yet.
+    /// A node whose availability and labels, except the login, the survivor takes over if the cluster
+    /// does not know it yet.
     pub replaces: Option<NodeId>,
     /// The managers of the running cluster that a backup replaces. The backup may not know all of them.
     pub displaced: BTreeMap<NodeId, SocketAddr>,
@@ -169,15 +169,15 @@ pub fn managers(store: &Store) -> BTreeMap<NodeId, SocketAddr> {
 
 fn new_node(store: &Store, survivor: &Survivor) -> Node {
     let replaced = survivor.replaces.and_then(|id| store.node(id));
-    let spec = replaced.map(|node| NodeSpec {
-        name: String::new(),
-        ..node.spec.clone()
-    });
+    let mut spec = replaced.map(|node| node.spec.clone()).unwrap_or_default();
+    // The login leads to the lost machine, whose address may belong to a stranger by now.
+    spec.labels.remove(LOGIN_LABEL);
     Node {
         id: survivor.node,
         spec: NodeSpec {
+            name: String::new(),
             role: NodeRole::Manager,
-            ..spec.unwrap_or_default()
+            ..spec
         },
         certificate_role: NodeRole::Manager,
         manager: Some(survivor.member.clone()),
@@ -292,7 +292,11 @@ mod tests {
                 id,
                 spec: NodeSpec {
                     role,
-                    labels: [("disk".to_owned(), "ssd".to_owned())].into(),
+                    labels: [
+                        ("disk".to_owned(), "ssd".to_owned()),
+                        (LOGIN_LABEL.to_owned(), "root@10.0.0.1".to_owned()),
+                    ]
+                    .into(),
                     ..NodeSpec::default()
                 },
                 status: NodeStatus {
@@ -347,7 +351,9 @@ mod tests {
         let recovery = recover(&mut store, &survivor(OWN), NOW);
         assert_eq!(recovery.version, store.version());
         assert_eq!(recovery.former_managers, [(OTHER, member(2).addr)].into());
-        assert_eq!(store.node(OWN).unwrap().manager, Some(member(9)));
+        let own = store.node(OWN).unwrap();
+        assert_eq!(own.manager, Some(member(9)));
+        assert!(own.spec.labels.contains_key(LOGIN_LABEL));
         let other = store.node(OTHER).unwrap();
         assert_eq!((other.spec.role, &other.manager), (NodeRole::Worker, &None));
         assert_eq!(other.status.state, NodeState::Down);
@@ -364,10 +370,8 @@ mod tests {
         assert_eq!(recovery.former_managers.len(), 2);
         let node = store.node(new).unwrap();
         assert_eq!(node.spec.role, NodeRole::Manager);
-        assert_eq!(
-            node.spec.labels.get("disk").map(String::as_str),
-            Some("ssd")
-        );
+        let for_placement = [("disk".to_owned(), "ssd".to_owned())];
+        assert_eq!(node.spec.labels, for_placement.into());
         assert_eq!(store.node(OWN).unwrap().status.state, NodeState::Down);
     }
 

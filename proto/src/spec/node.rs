@@ -48,6 +48,9 @@ impl Availability {
     }
 }
 
+/// The label of a node that holds the ssh login of its machine, as `user@host[:port]`.
+pub const LOGIN_LABEL: &str = "shoal.login";
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSpec {

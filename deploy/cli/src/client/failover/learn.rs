@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use shoal_api_types::{ManagerAddress, Node};
+use shoal_proto::spec::LOGIN_LABEL;
 use tokio::time::timeout;
 
 use super::Failover;
 use super::memory::Memory;
 use crate::client::endpoint::Endpoint;
-
-/// Label of a node with its login for ssh, as `user@host[:port]`.
-const LOGIN_LABEL: &str = "shoal.login";
 
 impl Failover {
     /// `nodes` are the managers that the manager with `index` has listed.
