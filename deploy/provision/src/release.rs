@@ -80,6 +80,7 @@ fn file(line: &str) -> Option<File> {
     let (digest, name) = line.split_once(' ')?;
     // A star marks the binary mode of sha256sum.
     let name = name.trim_start_matches([' ', '*']);
+    let name = name.trim_start_matches("./");
     let is_digest = digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_digest && !name.contains('/')).then(|| File {
         name: name.to_owned(),
@@ -107,11 +108,19 @@ mod tests {
     }
 
     #[test]
+    fn a_name_may_begin_with_its_folder() {
+        let digest = "a".repeat(64);
+        let listing = Listing::parse(&format!("{digest}  ./shoal-amd64\n{digest} *./shoal-arm64"));
+        let names = Vec::from_iter(listing.unwrap().files.into_iter().map(|file| file.name));
+        assert_eq!(names, ["shoal-amd64", "shoal-arm64"]);
+    }
+
+    #[test]
     fn a_listing_names_only_files_of_its_folder() {
         let digest = "a".repeat(64);
         let second = |line: &str| Listing::parse(&format!("{digest}  shoal-amd64\n{line}"));
         assert_eq!(
-            second(&format!("{digest}  ../x_amd64.deb")),
+            second(&format!("{digest}  ./../x_amd64.deb")),
             Err(ListingError::Line(2))
         );
         assert_eq!(second("abc  shoal-arm64"), Err(ListingError::Line(2)));

@@ -18,7 +18,7 @@ use shoal_provision::{LOGIN_LABEL, is_manager};
 use super::board::{Board, all_of, side_by_side};
 use super::login::Login;
 use super::release::Release;
-use super::{connect, selection};
+use super::{connect, daemon, selection};
 use crate::client::{Client, Endpoint};
 use crate::context::Context;
 use crate::host::HostFlags;
@@ -120,9 +120,10 @@ impl AddArgs {
             .map(|(machine, action)| joiner.settle(machine, action));
         let joined = side_by_side(joins).await;
         let nodes = cluster.nodes().await?;
+        let releases = compare_releases(&cluster, &machines).await;
         remember_managers(folder, &name, &nodes)?;
         let paths = check_paths(&cluster).await;
-        all_of(joined.into_iter().chain([paths]))?;
+        all_of(joined.into_iter().chain([releases, paths]))?;
         conclude(&nodes, is_new.then_some(&name))?;
         if is_new {
             check_context(&self.logins[0]).await?;
@@ -172,6 +173,22 @@ async fn check_context(login: &Login) -> anyhow::Result<()> {
     let client = Client::new(Endpoint::parse(&login.url(), None)?);
     if let Err(error) = client.get("/_ping").done().await {
         output::note(format!("WARNING: the context does not work yet: {error:#}"));
+    }
+    Ok(())
+}
+
+/// Warns of each machine whose daemon has another release than the manager that answers.
+async fn compare_releases(cluster: &Context, machines: &[Candidate<'_>]) -> anyhow::Result<()> {
+    let theirs = daemon::release(&cluster.client).await?;
+    for machine in machines {
+        let own = daemon::release(&machine.shell.client(None)).await?;
+        if own != theirs {
+            output::note(format!(
+                "WARNING: {} runs {own}, but the cluster runs {theirs}: give all nodes one release \
+                 with 'shoal swarm upgrade'",
+                machine.shell.login()
+            ));
+        }
     }
     Ok(())
 }

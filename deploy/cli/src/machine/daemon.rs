@@ -42,6 +42,14 @@ impl Membership {
     }
 }
 
+/// Returns the daemon's release with its commit, such as `Shoal 0.4.0 (67dc580)`.
+pub(crate) async fn release(client: &Client) -> anyhow::Result<String> {
+    let version = promptly(client.fetch("/version")).await?;
+    let name = version["Platform"]["Name"].as_str().unwrap_or_default();
+    let commit = version["GitCommit"].as_str().unwrap_or_default();
+    Ok(format!("{name} ({commit})"))
+}
+
 pub(crate) async fn promptly<T>(
     answer: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {

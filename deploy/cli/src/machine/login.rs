@@ -4,7 +4,7 @@ use tokio::process::Command;
 
 use crate::client::endpoint::ssh::Remote;
 
-/// `[user@]host[:port]`, where the host may be an alias of ssh's configuration.
+/// `[user@]host[:port]`, where the host may be an IPv6 address, or an alias of ssh's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Login(Remote);
 
@@ -50,6 +50,23 @@ impl std::fmt::Display for Login {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_group_of_an_ipv6_address_is_no_port() {
+        for (text, host, options) in [
+            ("root@2001:db8::1", "2001:db8::1", "-l root"),
+            ("2001:db8::a:22", "2001:db8::a:22", ""),
+            ("2001:db8::", "2001:db8::", ""),
+            ("[2001:db8::1]:22", "2001:db8::1", "-p 22"),
+        ] {
+            let login = Login::parse(text).unwrap();
+            assert_eq!(login.0.host(), host);
+            assert_eq!(login.0.login_options().join(" "), options);
+            assert_eq!(Login::parse(&login.to_string()), Ok(login));
+        }
+        let refusal = Login::parse("2001:db8::1:22222").unwrap_err();
+        assert!(refusal.contains("[ADDRESS]:PORT"), "{refusal}");
+    }
 
     #[test]
     fn a_login_has_only_names() {

@@ -10,6 +10,7 @@ use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of, 
 
 use super::daemon::{Membership, eventually};
 use super::fleet::{self, LoginFlags};
+use super::login::Login;
 use super::shell::Shell;
 use super::{add, install, selection};
 use crate::client::Filters;
@@ -48,9 +49,11 @@ impl RemoveArgs {
         self.logins.check(&nodes)?;
         let mut leaving = Vec::new();
         for name in &self.nodes {
+            // The label has an IPv6 address in brackets.
+            let login = Login::parse(name).map_or_else(|_| name.clone(), |one| one.to_string());
             let by_login = nodes
                 .iter()
-                .find(|node| node.spec.labels.get(LOGIN_LABEL) == Some(name));
+                .find(|node| node.spec.labels.get(LOGIN_LABEL) == Some(&login));
             let id = by_login.map_or(name, |node| &node.id);
             leaving.push(cluster.node(id).await?.id.clone());
         }

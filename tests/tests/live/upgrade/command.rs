@@ -54,6 +54,9 @@ fn upgrade_twice(machines: &Machines) -> anyhow::Result<()> {
     }
     let refusal = machines.shoal("swarm upgrade --finish")?.refused()?;
     ensure!(refusal.contains("not complete"), "{refusal}");
+    let added = machines.shoal(&format!("machine add --release {new} m4"))?;
+    let warning = concat!("m4 runs Shoal ", env!("CARGO_PKG_VERSION"));
+    ensure!(added.code == 0 && added.err.contains(warning), "{added:?}");
     machines.ok(&upgrade)?;
     assert_eq!(releases(machines)?, ["new"; 4]);
     assert_eq!(level(machines)?, old_level);

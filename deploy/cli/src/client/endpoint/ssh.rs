@@ -9,6 +9,7 @@
 //!   connection before the signal reaches the container. A program outside of the terminal's process
 //!   group would hang at a question, so `BatchMode` turns questions into errors.
 
+use std::net::Ipv6Addr;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::process::Stdio;
@@ -61,8 +62,12 @@ impl Remote {
             return Err("a password is not allowed. Use a key");
         }
 
-        // An IPv6 address has brackets and colons.
+        // An IPv6 address needs brackets only before a port, which would otherwise be its last group.
         let (host, port) = match place.rsplit_once(':') {
+            _ if place.parse::<Ipv6Addr>().is_ok() => (place, None),
+            Some((host, _)) if host.contains(':') && !host.starts_with('[') => {
+                return Err("invalid IPv6 address. With a port, write [ADDRESS]:PORT");
+            }
             Some((host, port)) if !port.ends_with(']') => {
                 (host, Some(port.parse().map_err(|_| "invalid port")?))
             }
