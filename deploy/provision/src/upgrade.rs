@@ -128,6 +128,8 @@ pub fn way_back(nodes: &[Observed]) -> Vec<Vec<usize>> {
 /// The end of a container that ran before its node was upgraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
+    /// The program has exited with 0 without a signal, whether or not it runs again.
+    Completed,
     Restarted,
     Exited(i64),
     Missing,
@@ -137,11 +139,31 @@ pub enum Fate {
 /// if the container has none, or the cluster has removed it.
 pub fn is_lost(fate: &Fate, is_task: bool, task_state: Option<&str>) -> bool {
     match fate {
+        Fate::Completed => false,
         // Jobs end and users deploy during an upgrade, too.
         _ if is_task => !matches!(task_state, None | Some("complete" | "shutdown" | "remove")),
         Fate::Exited(code) => *code != 0,
         Fate::Restarted | Fate::Missing => true,
     }
+}
+
+/// The installed program of a machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Program<'a> {
+    pub processor: &'a str,
+    pub version: String,
+    pub digest: &'a str,
+}
+
+/// Returns whether programs belong to several releases. Two builds can print the same version, but only the digests
+/// of one architecture can be compared.
+pub fn releases_differ(programs: &[Program<'_>]) -> bool {
+    programs.iter().any(|one| {
+        programs.iter().any(|other| {
+            one.version != other.version
+                || one.processor == other.processor && one.digest != other.digest
+        })
+    })
 }
 
 #[cfg(test)]
@@ -206,10 +228,25 @@ mod tests {
     }
 
     #[test]
+    fn builds_of_one_version_differ_by_their_digests() {
+        let program = |processor, version: &str, digest| Program {
+            processor,
+            version: version.to_owned(),
+            digest,
+        };
+        let differs = |other| releases_differ(&[program("x86_64", "0.5", "a"), other]);
+        assert!(!differs(program("x86_64", "0.5", "a")));
+        assert!(!differs(program("aarch64", "0.5", "b")));
+        assert!(differs(program("x86_64", "0.5", "b")));
+        assert!(differs(program("aarch64", "0.4", "b")));
+    }
+
+    #[test]
     fn only_unplanned_ends_count_against_a_release() {
         assert!(!is_lost(&Fate::Exited(0), true, Some("complete")));
         assert!(!is_lost(&Fate::Exited(143), true, Some("shutdown")));
         assert!(!is_lost(&Fate::Missing, true, None));
+        assert!(!is_lost(&Fate::Completed, true, Some("running")));
         assert!(!is_lost(&Fate::Exited(0), false, None));
 
         assert!(is_lost(&Fate::Exited(137), true, Some("failed")));

@@ -206,9 +206,14 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
         image::NAME
     ))?;
     let before = containers(&machines)?;
-    // The worker m2 passes its trial first.
+    // The worker m2 passes its trial first, although a container exits with 0 there and runs again.
+    let queue = "shoal run -d --name queue --restart always -v /var/tmp:/work \
+        $(shoal inspect -f {{.Image}} $(shoal ps -q)) sh -c 'until busybox rm /work/enough; do sleep 0.1; done'";
+    machines.on("m2", &format!("{queue} && sleep 1"))?.ok()?;
     let upgrade_to = |name: &str, fault: &str| {
-        let lines = format!(r#"[ "$(uname -n) $1 $2" != "m1 daemon --group" ] || {fault}"#);
+        let enough = r#"[ "$1 $2" != "daemon --group" ] || touch /var/tmp/enough"#;
+        let lines =
+            format!(r#"{enough}; [ "$(uname -n) $1 $2" != "m1 daemon --group" ] || {fault}"#);
         let release = machines.release_around(name, &lines, TESTED)?;
         anyhow::Ok(format!(
             "swarm upgrade --monitor 1s --timeout 20s {release}"
@@ -230,6 +235,10 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
         assert_eq!(releases(&machines)?, ["good", "good"]);
     }
 
+    let restarts = machines.on("m2", "shoal inspect -f {{.RestartCount}} queue")?;
+    assert_ne!(restarts.ok()?, "0");
+    machines.on("m2", "shoal rm -f queue")?.ok()?;
+
     machines.kill_at(
         &upgrade_to("hangs", "exec sleep 1000")?,
         "",
@@ -250,6 +259,8 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
         &upgrade_to("other", "true")?,
         "unfinished upgrade",
     )?;
+    // Both releases print the same version.
+    refuses(&machines, "swarm upgrade --finish", ", digest ")?;
     machines.ok("swarm upgrade --rollback")?;
 
     assert_eq!(releases(&machines)?, ["good", "good"]);

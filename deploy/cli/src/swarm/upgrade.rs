@@ -6,6 +6,7 @@
 //!   (`deploy/provision/src/guard.sh`). The cluster only has the hold on its level.
 
 mod cluster;
+mod containers;
 mod lock;
 mod machine;
 mod trial;
@@ -185,7 +186,9 @@ async fn roll_back(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
     output::line("The nodes run their former release again. The level of the cluster stays held.")?;
 
     // A machine that was added during the upgrade has no former release.
-    if let Some(versions) = unequal_versions(cluster).await? {
+    let all = Vec::from_iter(0..cluster.machines.len());
+    cluster.examine_some(&all).await?;
+    if let Some(versions) = unequal_releases(cluster).await? {
         output::note(format!(
             "WARNING: the releases of the nodes differ:\n{versions}"
         ));
@@ -193,14 +196,19 @@ async fn roll_back(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a line with the version of each machine; `None` if all are equal.
-async fn unequal_versions(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>> {
-    let versions = cluster.machines.iter().map(|machine| machine.version());
-    let versions = all_of(side_by_side(versions).await)?;
-    let nodes = cluster.machines.iter().zip(&versions);
-    let lines = nodes.map(|(machine, version)| format!("  {}: {version}", machine.name()));
-    let differ = versions.iter().any(|version| *version != versions[0]);
-    Ok(differ.then(|| Vec::from_iter(lines).join("\n")))
+/// Returns a line with the version and the digest of each machine's program; `None` if all have one release.
+async fn unequal_releases(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>> {
+    let programs = cluster.machines.iter().map(|machine| machine.program());
+    let programs = all_of(side_by_side(programs).await)?;
+    let nodes = cluster.machines.iter().zip(&programs);
+    let lines = nodes.map(|(machine, program)| {
+        let name = machine.name();
+        format!(
+            "  {name}: {}, digest {:.12}",
+            program.version, program.digest
+        )
+    });
+    Ok(upgrade::releases_differ(&programs).then(|| Vec::from_iter(lines).join("\n")))
 }
 
 async fn return_all(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
@@ -221,7 +229,7 @@ async fn return_all(cluster: &mut Cluster<'_>) -> anyhow::Result<()> {
 
 async fn finish(cluster: &Cluster<'_>) -> anyhow::Result<()> {
     cluster.require_managers()?;
-    let versions = unequal_versions(cluster).await?;
+    let versions = unequal_releases(cluster).await?;
     let has_trial = cluster
         .machines
         .iter()

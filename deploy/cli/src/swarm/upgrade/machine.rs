@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use shoal_api_types::Node;
 use shoal_provision::layout::GUARD;
 use shoal_provision::probe::Facts;
-use shoal_provision::upgrade::Marker;
+use shoal_provision::upgrade::{Marker, Program};
 use shoal_provision::{is_manager, is_reachable, name_of};
 
 use crate::machine::board::Row;
@@ -74,12 +74,13 @@ impl Machine<'_> {
         self.shell.text(&["sh", GUARD, verb]).await.map(drop)
     }
 
-    pub(super) async fn version(&self) -> anyhow::Result<String> {
-        self.row.settle(
-            self.shell
-                .text(&["timeout", "60", &self.facts.program, "--version"])
-                .await,
-        )
+    pub(super) async fn program(&self) -> anyhow::Result<Program<'_>> {
+        let command = ["timeout", "60", &self.facts.program, "--version"];
+        Ok(Program {
+            processor: &self.facts.processor,
+            version: self.row.settle(self.shell.text(&command).await)?,
+            digest: self.facts.installed.as_deref().unwrap_or_default(),
+        })
     }
 
     pub(super) async fn forget(&self) -> anyhow::Result<()> {

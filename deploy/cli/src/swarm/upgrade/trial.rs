@@ -1,56 +1,24 @@
 //! Tries the new release on one node, and takes it back.
 
-use anyhow::{Context as _, bail, ensure};
-use jiff::Timestamp;
-use serde::Deserialize;
+use anyhow::{Context as _, ensure};
+use futures::StreamExt as _;
+use http_body_util::BodyExt as _;
 use serde_json::json;
-use shoal_api_types::{Labels, UnlockBody};
+use shoal_api_types::UnlockBody;
 use shoal_provision::layout::SOCKET;
-use shoal_provision::upgrade::{Fate, Marker, is_lost};
+use shoal_provision::upgrade::Marker;
 use shoal_provision::{is_manager, is_reachable, is_ready};
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
+use super::containers;
 use super::machine::Machine;
-use crate::client::{Client, is_not_found};
 use crate::machine::daemon::{Membership, eventually, promptly};
 use crate::machine::install::with_log;
-
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// Starts `true` in a container of an empty image, with the host's system folders. The arguments are the daemon's
 /// address and the mounts. Two blocks of zeros are an empty archive.
 const START_CONTAINER: &str = r#"export SHOAL_HOST=$1; shift; image=shoal-upgrade-trial; head -c 1024 /dev/zero | shoal import - $image >/dev/null || exit; shoal run --rm --pull never --log-driver none "$@" $image /bin/true; status=$?; shoal rmi $image >/dev/null 2>&1; exit $status"#;
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Container {
-    id: String,
-    name: String,
-    state: State,
-    config: Config,
-    host_config: HostConfig,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct HostConfig {
-    auto_remove: bool,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct State {
-    running: bool,
-    exit_code: i64,
-    started_at: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Config {
-    labels: Labels,
-}
 
 /// Restarts a node with the staged release, and confirms it if it works for the monitoring period.
 pub(super) async fn run(cluster: &Cluster<'_>, machine: &Machine<'_>) -> anyhow::Result<()> {
@@ -64,7 +32,8 @@ pub(super) async fn run(cluster: &Cluster<'_>, machine: &Machine<'_>) -> anyhow:
 }
 
 async fn judge(cluster: &Cluster<'_>, machine: &Machine<'_>) -> anyhow::Result<()> {
-    let before = match steady_containers(cluster, machine).await {
+    let client = machine.shell.client(None);
+    let before = match containers::steady(&client, cluster.times.monitor).await {
         // An interrupted run has left a daemon that does not answer. The trial will tell why.
         Err(_) if machine.facts.marker.is_some_and(Marker::has_replaced) => Vec::new(),
         containers => containers?,
@@ -82,25 +51,23 @@ async fn judge(cluster: &Cluster<'_>, machine: &Machine<'_>) -> anyhow::Result<(
     machine.row.say("watching the new release");
     let client = machine.shell.client(None);
     // systemd would restart a daemon that crashes, and only a connection that stays open shows its end.
-    let events = promptly(
-        client
-            .get("/events")
-            .query("filters", r#"{"type":{"plugin":true}}"#)
-            .send(),
-    )
-    .await?;
+    let request = client.get("/events").query("since", 1);
+    let answer = promptly(request.query("filters", containers::ENDS).send()).await?;
     start_container(cluster, machine).await?;
-    let end = http_body_util::BodyExt::collect(events.into_body());
+    let mut stream = answer.into_body().into_data_stream();
+    let mut events = Vec::new();
+    let end = async {
+        while let Some(Ok(chunk)) = stream.next().await {
+            events.extend_from_slice(&chunk);
+        }
+    };
     ensure!(
         timeout(cluster.times.monitor, end).await.is_err(),
         "the new daemon has exited"
     );
 
     await_ready(cluster, machine).await?;
-    for container in &before {
-        check_container(cluster, &client, container).await?;
-    }
-    Ok(())
+    containers::check(cluster, &client, &before, &events).await
 }
 
 /// Returns a node to its former program, and waits until it works.
@@ -169,79 +136,5 @@ async fn start_container(cluster: &Cluster<'_>, machine: &Machine<'_>) -> anyhow
         .text(&command)
         .await
         .context("the new daemon cannot start a container")?;
-    Ok(())
-}
-
-/// Returns the containers that have run for the monitoring period. A younger one may be crashing with any release.
-async fn steady_containers(
-    cluster: &Cluster<'_>,
-    machine: &Machine<'_>,
-) -> anyhow::Result<Vec<Container>> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Listed {
-        id: String,
-    }
-
-    let client = machine.shell.client(None);
-    let listed: Vec<Listed> = promptly(client.get("/containers/json").list()).await?;
-    let latest_start = Timestamp::now() - cluster.times.monitor;
-    let is_steady = |one: &Container| {
-        one.state
-            .started_at
-            .parse()
-            .is_ok_and(|start: Timestamp| start <= latest_start)
-    };
-    let mut containers = Vec::new();
-    for Listed { id } in listed {
-        containers.extend(inspect(&client, &id).await?.filter(is_steady));
-    }
-    Ok(containers)
-}
-
-async fn inspect(client: &Client, id: &str) -> anyhow::Result<Option<Container>> {
-    unless_missing(promptly(client.get(format!("/containers/{id}/json")).decode()).await)
-}
-
-fn unless_missing<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-    match answer {
-        Err(error) if is_not_found(&error) => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
-async fn check_container(
-    cluster: &Cluster<'_>,
-    client: &Client,
-    before: &Container,
-) -> anyhow::Result<()> {
-    let fate = match inspect(client, &before.id).await?.map(|now| now.state) {
-        // Its exit status has vanished with it.
-        None if before.host_config.auto_remove => return Ok(()),
-        None => Fate::Missing,
-        Some(now) if now.started_at != before.state.started_at => Fate::Restarted,
-        Some(now) if now.running => return Ok(()),
-        Some(now) => Fate::Exited(now.exit_code),
-    };
-
-    let task_id = before.config.labels.get(TASK_LABEL);
-    let task = match task_id {
-        Some(id) => {
-            cluster
-                .ask(None, async |api| unless_missing(api.task(id).await))
-                .await?
-        }
-        None => None,
-    };
-    if is_lost(
-        &fate,
-        task_id.is_some(),
-        task.as_ref().map(|task| task.status.state.as_str()),
-    ) {
-        bail!(
-            "the container {} has not survived the restart",
-            before.name.trim_start_matches('/')
-        );
-    }
     Ok(())
 }
