@@ -19,7 +19,7 @@ mod sockets;
 mod systemd;
 mod tls;
 
-pub(crate) use options::{AS_DOCKERD, DaemonOptions, size};
+pub(crate) use options::{AS_DOCKERD, DaemonOptions, lost_defaults, size};
 pub(crate) use tls::TlsFiles;
 
 use std::sync::Arc;

@@ -24,6 +24,8 @@ use shoal_engine_sys::fs::{Directory, replace_file};
 use shoal_provision::import::{Container, Journal, SECRET_READER};
 use shoal_provision::layout::SOCKET;
 
+use crate::daemon::lost_defaults;
+
 /// Folder in the data root.
 const FOLDER: &str = "import";
 const JOURNAL: &str = "journal.json";
@@ -51,6 +53,9 @@ enum Step {
     /// Store the journal from STDIN
     #[command(after_help = "Example:\n  shoal import-step write-journal < journal.json")]
     WriteJournal,
+    /// Print the options of dockerd for tasks that Shoal's daemon lacks
+    #[command(after_help = "Example:\n  shoal import-step lost-defaults")]
+    LostDefaults,
     /// Copy an image from Docker
     #[command(after_help = "Example:\n  shoal import-step copy-image app:1")]
     CopyImage { image: String },
@@ -84,6 +89,7 @@ impl ImportStepArgs {
                 io::stdin().read_to_end(&mut text)?;
                 write_journal(&folder(&shoal).await?, &text)
             }
+            Step::LostDefaults => lost_defaults()?.into_iter().try_for_each(output::line),
             Step::CopyImage { image } => copy_image(&docker, &shoal, &image).await,
             Step::CopyVolume { name, last } => copy_volume(&docker, &shoal, &name, last).await,
             Step::CreateReader => create_reader(&docker).await,

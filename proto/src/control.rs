@@ -31,6 +31,11 @@ use crate::volume::VolumeReport;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ControlRequest {
     CreateService(Box<ServiceSpec>),
+    /// Creates a service that has run in another cluster. A job begins no run. Needs `Feature::EndedTasks`.
+    ImportService {
+        spec: Box<ServiceSpec>,
+        ended: Vec<EndedTask>,
+    },
     UpdateService {
         id: ServiceId,
         version: u64,
@@ -201,6 +206,18 @@ pub enum ControlRequest {
     },
     /// Status reports from agents, collected by a dispatcher. Not part of the user API.
     Report(Vec<Report>),
+}
+
+/// The last task of a slot in another cluster, which its restart policy has not replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndedTask {
+    /// 0 in a global service.
+    pub slot: u64,
+    /// `None` if the task has run on no node of this cluster.
+    pub node: Option<NodeId>,
+    /// Empty if the task has completed.
+    pub error: String,
 }
 
 /// The desired objects of a stack. The leader gives each of them the label of the stack.

@@ -83,7 +83,7 @@ sparse_fields! {
 sparse_fields! {
     TaskStatus:
     state, timestamp, message, error, container => Sparse, ports, listens, cause, cause_since,
-    has_shared_volumes, shared_mounts, is_interrupted
+    has_shared_volumes, shared_mounts, is_interrupted, is_imported
 }
 sparse_fields! {
     ContainerStatus:

@@ -310,6 +310,7 @@ fn object_routes() -> Vec<Route> {
     vec![
         route!(GET "/services", Read => services::list),
         route!(POST "/services/create", Create => services::create),
+        route!(POST "/shoal/v1/services/import", Admin => services::import),
         route!(GET "/services/{id}", Read => services::inspect),
         route!(DELETE "/services/{id}", ChangeService => services::remove),
         route!(POST "/services/{id}/update", ChangeService => services::update),

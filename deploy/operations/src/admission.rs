@@ -112,7 +112,9 @@ impl Admission {
         digests: Digests,
     ) -> Result<Vec<String>, Failure> {
         let (spec, service) = match request {
-            ControlRequest::CreateService(spec) => (spec, None),
+            ControlRequest::CreateService(spec) | ControlRequest::ImportService { spec, .. } => {
+                (spec, None)
+            }
             ControlRequest::UpdateService { id, spec, .. } => {
                 (spec, manager.local().service(*id).cloned())
             }
@@ -177,7 +179,9 @@ pub(crate) async fn send_own(
 
 fn new_specs(request: &mut ControlRequest) -> Vec<&mut ServiceSpec> {
     match request {
-        ControlRequest::CreateService(spec) | ControlRequest::UpdateService { spec, .. } => {
+        ControlRequest::CreateService(spec)
+        | ControlRequest::ImportService { spec, .. }
+        | ControlRequest::UpdateService { spec, .. } => {
             vec![spec]
         }
         ControlRequest::DeployStack(stack) => {

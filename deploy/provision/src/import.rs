@@ -3,8 +3,10 @@
 //! ## Design notes
 //! - Stacks that share a network or a volume form a [`Group`], which moves as a whole.
 //! - A plan lists only the objects that Shoal lacks, so a plan after an interruption has the rest.
+//! - A task that Docker would not start again arrives as an ended task, and a job without a run.
 //! - Docker forgets a removed service. The [`Journal`] therefore keeps each [`Cutover`].
 
+mod ended;
 mod group;
 mod journal;
 mod networks;
@@ -24,7 +26,7 @@ use shoal_api_types::{Document, Labels, Service};
 pub use self::group::Group;
 pub use self::journal::{Cutover, Journal, MovedService, NodePair, Phase, Record, VolumeCopy};
 pub use self::service::{imported_tag, stack_of};
-pub use self::stages::{PAUSED_LABEL, Stage, defer_job, is_held, release, stages};
+pub use self::stages::{PAUSED_LABEL, Stage, is_held, release, stages};
 pub use self::survey::{Cluster, Container, Machine, Network, Survey};
 
 /// Name of the temporary Docker service that mounts secrets, and of its image.

@@ -13,6 +13,7 @@ mod build_steps;
 mod builder;
 mod command_line;
 mod directive;
+mod dockerd;
 mod host;
 mod members;
 mod merge;
@@ -28,6 +29,7 @@ use serde_json::{Map, Value};
 
 pub(crate) use backups::BackupOptions;
 pub(crate) use command_line::{AS_DOCKERD, DaemonOptions};
+pub(crate) use dockerd::lost_defaults;
 pub(crate) use host::{Guard, Listen};
 pub(crate) use settings::Settings;
 pub(crate) use value::bytes as size;

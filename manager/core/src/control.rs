@@ -15,6 +15,7 @@ mod backups;
 mod certificates;
 mod cluster;
 mod image;
+mod import;
 mod node;
 mod outage;
 mod report;
@@ -150,6 +151,9 @@ pub fn plan_request(
     let now = context.now;
     match request {
         ControlRequest::CreateService(spec) => service::create(store, spec, ids, now),
+        ControlRequest::ImportService { spec, ended } => {
+            import::service(store, spec, ended, ids, now)
+        }
         ControlRequest::UpdateService { id, version, spec } => {
             service::update(store, *id, *version, spec, now)
         }

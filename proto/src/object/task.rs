@@ -67,6 +67,9 @@ pub struct TaskStatus {
     /// nodes cannot decode a new one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
+    /// Whether the task has ended in the cluster from which its service was imported. It has no container here.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_imported: bool,
     /// Whether the node has found that none of the task's volumes is on its own disk. The spec does not show this
     /// for volumes that were created beforehand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

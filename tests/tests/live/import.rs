@@ -75,7 +75,7 @@ impl Site {
             let cgroup = format!("--cgroup-parent /shoal-lab/{name}/{host}/docker");
             site.on(
                 host,
-                &format!("setsid dockerd {cgroup} >/var/log/dockerd 2>&1 &"),
+                &format!("setsid dockerd {cgroup} --log-opt max-size=9m >/var/log/dockerd 2>&1 &"),
             )?;
         }
         for host in ["m1", "m2"] {
@@ -377,8 +377,39 @@ fn each_slot_starts_with_its_data_in_both_directions() -> anyhow::Result<()> {
     site.down()
 }
 
+/// `seed` ends, and so does the first slot of `shards`. Each task notes its start.
+const ONCE: &str = r#"
+version: "3.8"
+services:
+  seed:
+    image: 127.0.0.1:9/page
+    command: sh -c 'echo seed >>/runs/once'
+    volumes: ["/var/tmp/runs:/runs"]
+    deploy: &once
+      endpoint_mode: dnsrr
+      restart_policy: {condition: none}
+      placement: {constraints: [node.role == manager]}
+  shards:
+    image: 127.0.0.1:9/page
+    command: [sh, -c, 'echo $$SLOT >>/runs/once; [ $$SLOT = 1 ] || exec sleep 100000']
+    environment: {SLOT: "{{.Task.Slot}}"}
+    stop_signal: SIGKILL
+    volumes: ["/var/tmp/runs:/runs"]
+    deploy: {<<: *once, replicas: 2}
+"#;
+
+fn await_starts(site: &Site, expected: &str) -> anyhow::Result<()> {
+    until(60, "the tasks have noted their starts", || {
+        let starts = site.on("m1", "sort runs/once | xargs")?;
+        ensure!(starts == expected, "{starts}");
+        Ok(())
+    })
+    .map(drop)
+}
+
 fn create_other_services(site: &Site) -> anyhow::Result<()> {
     site.add_image("127.0.0.1:9/page", &image::busybox()?)?;
+    site.write("m1", "once.yaml", ONCE.as_bytes())?;
     site.on(
         "m1",
         "for port in 5000 5001; do
@@ -395,13 +426,16 @@ fn create_other_services(site: &Site) -> anyhow::Result<()> {
          $create --name agent --mode global --network host --mount src=share,dst=/share 127.0.0.1:9/page sleep 100000
          $create --name migrate --mode replicated-job --constraint node.role==manager \
            --mount type=bind,src=/var/tmp/runs,dst=/runs 127.0.0.1:9/page sh -c 'echo run >>/runs/log'
+         docker stack deploy --resolve-image never -c once.yaml once
          $create --name cache --mount dst=/cache 127.0.0.1:9/page sleep 100000
          $create --name labelled --credential-spec file://spec.json --replicas 0 127.0.0.1:9/page",
     )?;
     until(120, "Docker runs the services", || {
         let replicas = site.on("m1", "docker service ls --format {{.Replicas}}")?;
-        let expected = "2/2\n1/1\n1/1\n0/0\n0/1 (1/1 completed)\n1/1";
+        let expected = "2/2\n1/1\n1/1\n0/0\n0/1 (1/1 completed)\n0/1\n1/2\n1/1";
         ensure!(replicas == expected, "{replicas}");
+        let ended = site.on("m1", "docker stack ps once | grep -c Complete")?;
+        ensure!(ended == "2", "{ended} tasks have ended");
         Ok(())
     })
     .map(drop)
@@ -421,6 +455,9 @@ fn other_services_move_and_a_blocked_one_stays() -> anyhow::Result<()> {
     for text in [
         "anonymous volume at /cache",
         "Shoal refuses: service labelled",
+        "once_seed has ended, and does not run again",
+        "once_shards has ended in 1 of 2 slots",
+        "tasks on m2 lose these defaults of dockerd: log-opts (max-size)",
     ] {
         ensure!(import.out.contains(text), "{import:?}");
     }
@@ -430,8 +467,8 @@ fn other_services_move_and_a_blocked_one_stays() -> anyhow::Result<()> {
             &format!("{program} service ls --format {{{{.Name}}}}"),
         )
     };
-    ensure!(list("docker")? == "cache\nlabelled\nmigrate");
-    ensure!(list("shoal")? == "agent\ncopied\nmigrate\npulled");
+    ensure!(list("docker")? == "cache\nlabelled\nmigrate\nonce_seed");
+    ensure!(list("shoal")? == "agent\ncopied\nmigrate\nonce_seed\nonce_shards\npulled");
 
     let field =
         |path: &str, name: &str| machines.ok(&format!("service inspect -f {{{{{path}}}}} {name}"));
@@ -448,9 +485,25 @@ fn other_services_move_and_a_blocked_one_stays() -> anyhow::Result<()> {
     machines.ok("service run migrate")?;
     ensure!(site.on("m1", "cat runs/log")? == "run\nrun");
 
+    site.on("m1", "shoal stack deploy -c once.yaml once")?;
+    await_starts(&site, "1 2 2 seed")?;
+    machines.ok("service update -d --force once_seed")?;
+    await_starts(&site, "1 2 2 seed seed")?;
+    // A new image under the same tag is a change.
+    site.write("m1", "image.tar", &image::busybox()?)?;
+    let deploy = "shoal import -c 'ENV A=1' image.tar 127.0.0.1:9/page; shoal stack deploy -d -c once.yaml once";
+    site.on("m1", deploy)?;
+    await_starts(&site, "1 1 2 2 2 seed seed seed")?;
+
     machines.ok("swarm import --yes --discard-anonymous-volumes cache")?;
-    machines.ok("swarm import --undo --yes")?;
-    ensure!(list("docker")? == "agent\ncache\ncopied\nlabelled\nmigrate\npulled");
+    let undo = machines.shoal("swarm import --undo --yes")?;
+    ensure!(
+        undo.code == 0 && undo.err.contains("tasks of once_shards again"),
+        "{undo:?}"
+    );
+    let all = "agent\ncache\ncopied\nlabelled\nmigrate\nonce_seed\nonce_shards\npulled";
+    ensure!(list("docker")? == all);
+    await_starts(&site, "1 1 1 2 2 2 2 seed seed seed")?;
     ensure!(site.on("m1", "cat runs/log")? == "run\nrun");
     site.down()
 }

@@ -13,7 +13,7 @@ use shoal_manager_core::store::newer::Restrict;
 use shoal_manager_core::validate::service_level;
 use shoal_operations::admission::Digests;
 use shoal_operations::rights::inherits_login;
-use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
@@ -218,6 +218,36 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     let mut spec = converted(&context, &request.caller, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let change = ControlRequest::CreateService(Box::new(spec));
+    send_new(&cluster, request, change).await
+}
+
+/// `POST /shoal/v1/services/import` creates a service without starting the tasks that have ended elsewhere.
+pub(crate) async fn import(context: Arc<Context>, mut request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let body: model::ServiceImport = request.json_without_nulls().await?;
+    request.record.name_object(&body.spec.name);
+    // An older leader could not decode the request.
+    cluster.require(Feature::EndedTasks, "the import of ended tasks")?;
+
+    let mut ended = Vec::new();
+    for task in body.ended_tasks {
+        let node = match task.node_id.as_str() {
+            "" => None,
+            name => Some(find::node(&cluster, name)?.id),
+        };
+        ended.push(EndedTask {
+            slot: task.slot,
+            node,
+            error: task.err,
+        });
+    }
+    let mut spec = Box::new(converted(&context, &cluster, &*cluster, body.spec, None)?);
+    add_credentials(&mut spec, request.header(AUTH_HEADER), None);
+    let change = ControlRequest::ImportService { spec, ended };
+    send_new(&cluster, request, change).await
+}
+
+async fn send_new(cluster: &Cluster, request: Request, change: ControlRequest) -> Answer {
     let admitted = cluster.admit(&request.caller, change, digests(&request));
     match admitted.await?.send().await? {
         ControlResponse::Service(service, warnings) => {

@@ -70,6 +70,27 @@ impl ServiceSpec {
     }
 }
 
+/// Body of `POST /shoal/v1/services/import`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceImport {
+    pub spec: ServiceSpec,
+    pub ended_tasks: Vec<EndedTask>,
+}
+
+/// The last task of a slot in another cluster, which its restart policy has not replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct EndedTask {
+    /// 0 in a global service.
+    pub slot: u64,
+    /// Empty if the task has run on no node of this cluster.
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    /// Empty if the task has completed.
+    pub err: String,
+}
+
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceMode {

@@ -205,8 +205,14 @@ impl ImportArgs {
             for service in cutover.services_in(&survey.shoal) {
                 output::line(format!("  remove from Shoal  {}", service.spec.name))?;
             }
-            for service in cutover.services.iter().filter(|one| !one.is_job) {
+            for service in cutover.services.iter().filter(|one| !one.stays_in_docker) {
                 output::line(format!("  start in Docker    {}", service.name))?;
+                if !service.ended.is_empty() {
+                    output::note(format!(
+                        "WARNING: Docker also runs the tasks of {} again that had ended",
+                        service.name
+                    ));
+                }
             }
         }
         if self.dry_run {

@@ -20,7 +20,9 @@ pub(super) fn check(
 ) -> Result<BTreeSet<String>, Failure> {
     let mut warnings = BTreeSet::new();
     match request {
-        ControlRequest::CreateService(spec) | ControlRequest::UpdateService { spec, .. } => {
+        ControlRequest::CreateService(spec)
+        | ControlRequest::ImportService { spec, .. }
+        | ControlRequest::UpdateService { spec, .. } => {
             warnings = check_spec(store, spec, None, now)?;
         }
         ControlRequest::DeployStack(stack) => {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use shoal_api_types::{Document, Service, ServiceSpec};
+use shoal_api_types::{Document, EndedTask, Service, ServiceSpec};
 
 use super::{Cluster, Container, Survey, stack_of};
 
@@ -51,8 +51,12 @@ pub struct MovedService {
     pub homes: Vec<NodePair>,
     /// Number of tasks that ran in Docker.
     pub running_tasks: u64,
-    /// A finished job stays in Docker, because Docker would run a job that is created again.
-    pub is_job: bool,
+    /// The tasks that Shoal must not start, with the numbers and nodes that they get there.
+    #[serde(default)]
+    pub ended: Vec<EndedTask>,
+    /// A service that has done its work stays in Docker, which would run it if an undo created it again.
+    #[serde(rename = "is_job")]
+    pub stays_in_docker: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,7 +97,7 @@ impl Journal {
         self.records.retain(|record| {
             let services = &record.cutover.services;
             record.phase != Phase::Stopping
-                || services.iter().all(|moved| moved.is_job)
+                || services.iter().all(|moved| moved.stays_in_docker)
                 || !services.iter().all(exists)
         });
     }
@@ -148,7 +152,11 @@ impl Cutover {
     pub fn missing_in_docker(&self, survey: &Survey) -> serde_json::Result<Vec<String>> {
         let docker = &survey.docker;
         let mut missing = Vec::new();
-        for service in self.services.iter().filter(|service| !service.is_job) {
+        for service in self
+            .services
+            .iter()
+            .filter(|service| !service.stays_in_docker)
+        {
             let mut spec = ServiceSpec::deserialize(&service.docker_spec)?;
             let mut attachments = spec.attachments().iter();
             if attachments.any(|one| docker.network(&one.target).is_none()) {

@@ -33,7 +33,20 @@ pub(super) fn notes(survey: &Survey) -> Vec<String> {
             format!("the availability of {name} is {theirs} in Docker, and stays {ours} in Shoal")
         })
     };
-    survey.docker.nodes.iter().filter_map(note).collect()
+    let of_nodes = survey.docker.nodes.iter().filter_map(note);
+    let of_daemons = survey.machines.iter().filter_map(lost_defaults);
+    of_nodes.chain(of_daemons).collect()
+}
+
+fn lost_defaults(machine: &Machine) -> Option<String> {
+    let options = machine.lost_defaults.join(", ");
+    (!options.is_empty()).then(|| {
+        format!(
+            "tasks on {} lose these defaults of dockerd: {options}. Copy them to \
+             /etc/shoal/daemon.json there, and restart Shoal's daemon",
+            machine.node.hostname
+        )
+    })
 }
 
 /// Returns the reason why Shoal would not run a task on a machine on which Docker runs it.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{Document, Service, ServiceSpec, Task};
 
+use super::ended::{Slots, is_terminal};
 use super::{Error, Group, Machine, MovedService, Survey, nodes, volumes};
 
 pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -69,7 +70,8 @@ pub(super) fn plan(
     let spec = &service.spec;
     let tasks = current_tasks(survey, service);
     check_at_rest(survey, service, group);
-    let machines = checked_machines(survey, spec, &tasks, group);
+    let slots = Slots::of(survey, service);
+    let machines = checked_machines(survey, spec, &tasks, &slots, group);
 
     let mut changed = Service::clone(service);
     convert(survey, &mut changed, group);
@@ -84,6 +86,10 @@ pub(super) fn plan(
 
     let has_homes = spec.mode.replicated.is_some() && volumes::has_local_data(spec);
     let homes = machines.iter().filter(|_| has_homes);
+    let with_homes = if has_homes { tasks.as_slice() } else { &[] };
+    let ended = slots.plan(survey, spec, with_homes, group);
+    // A service that stayed in Docker would keep its published ports from Shoal.
+    let is_over = slots.have_all_ended() && service.endpoint.ports.is_empty();
     group.images.insert(spec.task_template.image().to_owned());
     group.cutover.services.push(MovedService {
         name: spec.name.clone(),
@@ -92,7 +98,8 @@ pub(super) fn plan(
         shoal_spec: json(&changed)?,
         homes: homes.map(|machine| machine.node.clone()).collect(),
         running_tasks: tasks.iter().filter(|task| is_running(task)).count() as u64,
-        is_job: spec.mode.is_job(),
+        ended,
+        stays_in_docker: spec.mode.is_job() || is_over,
     });
     Ok(())
 }
@@ -106,12 +113,8 @@ fn check_at_rest(survey: &Survey, service: &Service, group: &mut Group) {
         return;
     }
 
-    let has_ended = |task: &Task| {
-        let ends = ["complete", "shutdown", "failed", "rejected", "orphaned"];
-        ends.contains(&task.status.state.as_str())
-    };
     let mut tasks = survey.docker.tasks.iter();
-    if tasks.any(|task| task.service_id == service.id && !has_ended(task)) {
+    if tasks.any(|task| task.service_id == service.id && !is_terminal(task)) {
         group.refuse(format!("the job {name} is running: wait for the end"));
     } else {
         group.note(format!("the finished job {name} does not run again"));
@@ -123,6 +126,7 @@ fn checked_machines<'a>(
     survey: &'a Survey,
     spec: &ServiceSpec,
     tasks: &[&Task],
+    slots: &Slots<'_>,
     group: &mut Group,
 ) -> Vec<&'a Machine> {
     let name = &spec.name;
@@ -132,12 +136,13 @@ fn checked_machines<'a>(
     for task in tasks {
         let node = survey.docker.node(&task.node_id);
         let is_ready = node.is_some_and(|node| node.status.state == "ready");
+        let is_over = spec.mode.is_job() || slots.has_ended(task);
         match survey.machine(&task.node_id).filter(|_| is_ready) {
             Some(machine) => {
                 machines.push(machine);
                 refusals.extend(nodes::refusal(survey, machine, &placement.constraints));
             }
-            None if spec.mode.is_job() && !volumes::has_local_data(spec) => {}
+            None if is_over && !volumes::has_local_data(spec) => {}
             None => group.refuse(format!(
                 "{name} has a task on {}, which is not a ready node of both clusters: run \
                  `shoal machine add` for that machine, or move the task in Docker",

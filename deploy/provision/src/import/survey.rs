@@ -21,6 +21,8 @@ pub struct Survey {
     pub cluster_volumes: Vec<ClusterVolume>,
     /// Whether Shoal encrypts on UDP port 7946, which dockerd occupies.
     pub is_encryption_port_taken: bool,
+    /// The level of Shoal's cluster.
+    pub level: u32,
 }
 
 impl Survey {
@@ -88,6 +90,8 @@ pub struct Machine {
     pub shoal_volumes: Vec<Volume>,
     /// Whether only one of the daemons has `--userns-remap`.
     pub remaps_differently: bool,
+    /// The options of dockerd for containers that Shoal's daemon lacks, or has with another value.
+    pub lost_defaults: Vec<String>,
 }
 
 /// An entry of `/containers/json`.

@@ -12,7 +12,10 @@ fn typed<T: DeserializeOwned>(value: Value) -> T {
 
 /// Returns the machines `n0` to `n2`, which are the nodes `d0`… in Docker and `s0`… in Shoal.
 fn machines() -> Survey {
-    let mut survey = Survey::default();
+    let mut survey = Survey {
+        level: shoal_proto::level::LEVEL,
+        ..Survey::default()
+    };
     for index in 0..3 {
         let node = |id: &str| {
             typed(json!({
@@ -384,17 +387,115 @@ fn a_job_moves_only_when_it_has_ended_and_gets_no_run() {
     let mut survey = machines();
     let mut job = spec("shop_migrate", 0, json!({}));
     job["Mode"] = json!({"ReplicatedJob": {}});
-    survey.deploy(job.clone(), &[0]);
+    survey.deploy(job, &[0]);
     survey.assert_blocked("is running");
     survey.docker.tasks[0].status.state = "complete".into();
-    assert!(survey.group().obstacles.is_empty());
+    let group = survey.group();
+    assert!(group.obstacles.is_empty() && group.cutover.services[0].stays_in_docker);
+    survey.level = 4;
+    survey.assert_blocked("below level 5");
+}
 
-    let original: ServiceSpec = typed(job);
-    let mut spec = original.clone();
-    defer_job(&mut spec);
-    assert!(is_held(&spec) && spec.labels.contains_key("shoal.schedule"));
-    release(&mut spec, &original);
-    assert_eq!(spec, original);
+fn with_policy(mut spec: Value, condition: &str, attempts: u64) -> Value {
+    let policy = json!({"Condition": condition, "MaxAttempts": attempts});
+    spec["TaskTemplate"]["RestartPolicy"] = policy;
+    spec
+}
+
+fn end(task: &mut Task, desired: &str, state: &str) {
+    task.desired_state = desired.into();
+    task.status.state = state.into();
+}
+
+/// Lists the ended tasks of the first service as `SLOT@NODE`, with `!` after a failed one.
+fn ended(group: &Group) -> String {
+    let tasks = group.cutover.services[0].ended.iter().map(|task| {
+        let mark = if task.err.is_empty() { "" } else { "!" };
+        format!("{}@{}{mark}", task.slot, task.node_id)
+    });
+    Vec::from_iter(tasks).join(" ")
+}
+
+#[test]
+fn a_task_that_docker_would_not_start_again_arrives_ended() {
+    for (condition, attempts, desired, state, expected) in [
+        ("none", 0, "shutdown", "complete", "1@s1"),
+        ("none", 0, "running", "complete", "1@s1"),
+        ("none", 0, "shutdown", "failed", "1@s1!"),
+        ("none", 0, "shutdown", "shutdown", "1@s1!"),
+        ("none", 0, "running", "running", ""),
+        ("none", 0, "running", "pending", ""),
+        ("on-failure", 0, "shutdown", "complete", "1@s1"),
+        ("on-failure", 0, "shutdown", "failed", ""),
+        ("on-failure", 3, "shutdown", "failed", "1@s1!"),
+        ("on-failure", 3, "running", "failed", ""),
+        ("any", 3, "shutdown", "complete", "1@s1"),
+        ("any", 3, "shutdown", "shutdown", ""),
+        ("any", 0, "shutdown", "complete", ""),
+    ] {
+        let mut survey = machines();
+        let seed = with_policy(spec("shop_seed", 1, json!({})), condition, attempts);
+        survey.deploy(seed, &[1]);
+        end(&mut survey.docker.tasks[0], desired, state);
+
+        let group = survey.group();
+        let has_ended = !expected.is_empty();
+        assert_eq!(ended(&group), expected, "{condition} {desired} {state}");
+        assert_eq!(group.cutover.services[0].stays_in_docker, has_ended);
+        assert_eq!(group.to_string().contains("shop_seed has ended"), has_ended);
+        survey.level = 4;
+        assert_eq!(survey.group().obstacles.len(), usize::from(has_ended));
+
+        let mut replacement = task("shop_seed", 1, 0);
+        end(&mut replacement, "ready", "ready");
+        survey.docker.tasks.insert(0, replacement);
+        assert_eq!(ended(&survey.group()), "");
+    }
+}
+
+#[test]
+fn ended_slots_keep_their_places_among_the_running_ones() {
+    let mut survey = machines();
+    let parts = with_policy(with_volume("shop_parts", 4, "rows"), "none", 0);
+    survey.deploy(parts, &[0, 1, 2, 0]);
+    end(&mut survey.docker.tasks[1], "shutdown", "complete");
+    end(&mut survey.docker.tasks[3], "shutdown", "rejected");
+    survey.docker.tasks[3].status.container_status = None;
+
+    let group = survey.group();
+    let moved = &group.cutover.services[0];
+    assert_eq!(ended(&group), "2@s1 4@s0!");
+    assert!(group.to_string().contains("has ended in 2 of 4 slots"));
+    assert!(!moved.stays_in_docker);
+
+    let homes = moved.homes.iter().map(|home| home.shoal_id.as_str());
+    let found = stages(homes, &moved.ended);
+    let found = found.iter().map(|one| {
+        let paused = Vec::from_iter(one.paused.iter().copied());
+        (one.slot, one.replicas, one.allowed.len(), paused)
+    });
+    let expected = [(1, 3, 2, vec!["s1"]), (3, 4, 3, vec!["s1"])];
+    assert_eq!(Vec::from_iter(found), expected);
+}
+
+#[test]
+fn only_a_global_service_needs_the_nodes_of_its_ended_tasks() {
+    let mut seed = with_policy(spec("shop_seed", 2, json!({})), "none", 0);
+    let mut survey = machines();
+    survey.deploy(seed.clone(), &[0, 2]);
+    end(&mut survey.docker.tasks[1], "shutdown", "complete");
+    survey.machines.pop();
+    assert!(survey.group().obstacles.is_empty());
+    assert_eq!(ended(&survey.group()), "2@");
+
+    seed["Mode"] = json!({"Global": {}});
+    let mut survey = machines();
+    survey.deploy(seed, &[0, 2]);
+    survey.docker.tasks.iter_mut().for_each(|one| one.slot = 0);
+    end(&mut survey.docker.tasks[1], "shutdown", "complete");
+    assert_eq!(ended(&survey.group()), "0@s2");
+    survey.machines.pop();
+    survey.assert_blocked("has ended on n2");
 }
 
 fn journal_of(survey: &Survey, phase: Phase) -> Journal {
@@ -463,7 +564,7 @@ fn each_stage_leaves_exactly_the_home_of_its_slot() {
     for number in 0..3_usize.pow(5) {
         let homes = Vec::from_iter((0..5).map(|at| nodes[number / 3_usize.pow(at) % 3].as_str()));
         let mut spec = original.clone();
-        for (placed, stage) in stages(homes.clone()).iter().enumerate() {
+        for (placed, stage) in stages(homes.clone(), &[]).iter().enumerate() {
             stage.apply(&mut spec, &original, &nodes);
             let placement = spec.task_template.placement.clone().unwrap();
             let is_allowed = |id: &str| !placement.constraints.contains(&format!("node.id!={id}"));
@@ -484,7 +585,7 @@ fn each_stage_leaves_exactly_the_home_of_its_slot() {
         assert_eq!(spec, original);
     }
     assert!(
-        stages(["b", "a", "c"])
+        stages(["b", "a", "c"], &[])
             .iter()
             .all(|one| one.paused.is_empty())
     );

@@ -171,13 +171,18 @@ fn check_anonymous(
     options: &Options,
     group: &mut Group,
 ) {
+    let mut moved = group.cutover.services.iter();
+    if moved.any(|one| one.name == spec.name && one.stays_in_docker) {
+        return;
+    }
+
     let id = task.status.container_status.as_ref();
     let mut containers = machine.containers.iter();
     let container = containers.find(|one| id.is_some_and(|id| id.container_id == one.id));
     for point in container.into_iter().flat_map(|one| &one.mounts) {
         let is_named = |mount| fits(&pattern(spec, mount, &machine.node.hostname), &point.name);
         let is_random = point.name.len() == 64 && point.name.bytes().all(|b| b.is_ascii_hexdigit());
-        if !is_random || named_mounts(spec).any(is_named) || spec.mode.is_job() {
+        if !is_random || named_mounts(spec).any(is_named) {
             continue;
         }
 

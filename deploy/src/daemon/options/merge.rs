@@ -81,6 +81,14 @@ impl Source {
         }
         Ok(merged)
     }
+
+    /// Like [`Self::merged`], but keeps the unknown and unsupported options that a dockerd may have.
+    pub(super) fn unchecked(&self) -> anyhow::Result<Map<String, Value>> {
+        let file = read(&self.path, self.named).with_context(|| self.path.display().to_string())?;
+        let mut options = flattened(file);
+        options.extend(self.given.clone());
+        Ok(options)
+    }
 }
 
 fn read(path: &Path, named: bool) -> anyhow::Result<Map<String, Value>> {
@@ -119,7 +127,7 @@ fn text(path: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Returns the options in the file. As in dockerd, an object under an unknown key, such as
 /// `proxies`, is a group of options.
-fn known(file: Map<String, Value>) -> anyhow::Result<Map<String, Value>> {
+fn flattened(file: Map<String, Value>) -> Map<String, Value> {
     let mut flat = Map::new();
     for (key, value) in file {
         let key = spelling(key);
@@ -137,6 +145,11 @@ fn known(file: Map<String, Value>) -> anyhow::Result<Map<String, Value>> {
             }
         }
     }
+    flat
+}
+
+fn known(file: Map<String, Value>) -> anyhow::Result<Map<String, Value>> {
+    let flat = flattened(file);
     let unknown: Vec<&str> = flat
         .keys()
         .map(String::as_str)

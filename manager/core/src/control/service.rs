@@ -186,6 +186,16 @@ pub(super) fn create(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
+    let (service, reply) = new_service(store, spec, ids, now)?;
+    Ok(one(Change::create(service), reply))
+}
+
+pub(super) fn new_service(
+    store: &Store,
+    spec: &ServiceSpec,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<(Service, Reply), Failure> {
     validate::service(spec, store)?;
     if store.service_by_name(&spec.name).is_some() {
         return Err(name_conflict("service", &spec.name));
@@ -195,7 +205,7 @@ pub(super) fn create(
     warnings.extend(volume_advice(store, &spec));
     let id = ServiceId::generate(ids);
     let service = revision::first(store, id, spec, now);
-    Ok(one(Change::create(service), Reply::Service(id, warnings)))
+    Ok((service, Reply::Service(id, warnings)))
 }
 
 pub(super) fn find(store: &Store, id: ServiceId) -> Result<&Arc<Service>, Failure> {

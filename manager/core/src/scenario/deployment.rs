@@ -2,6 +2,7 @@
 
 mod decisions;
 mod failures;
+mod imported;
 mod interference;
 mod order;
 mod property;

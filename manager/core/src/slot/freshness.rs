@@ -49,6 +49,8 @@ impl Freshness {
     /// Returns whether the task has to be replaced, as Swarm's `IsTaskDirty` does. Every change of
     /// the task spec or the service's endpoint counts. A change of the placement counts only if the
     /// task's node does not satisfy the new placement.
+    ///
+    /// An imported task has no ports and may have no node, so only a change of its template counts.
     pub(crate) fn is_dirty(&mut self, store: &Store, task: &Task) -> bool {
         let service = &self.service;
         if task.spec_version == service.spec_version {
@@ -59,6 +61,11 @@ impl Freshness {
             .known
             .entry(Arc::as_ptr(&task.spec))
             .or_insert_with(|| difference(&task.spec, &service.spec.task));
+        if task.status.is_imported {
+            return difference == Difference::Substantial
+                || is_placed(store, task, &task.spec)
+                    && !is_placed(store, task, &service.spec.task);
+        }
         if difference == Difference::Substantial
             || task.endpoint_mode != service.spec.endpoint.mode
             || task.ports != service.endpoint.ports
@@ -67,21 +74,22 @@ impl Freshness {
             return true;
         }
 
-        // A container that exists needs no credentials. New ones may let a failed pull succeed.
+        // A container that exists or has done its work needs no credentials. New ones may let a failed pull succeed.
         if difference == Difference::CredentialsOnly {
-            return !(TaskState::Ready..=TaskState::Running).contains(&task.status.state);
+            return !(TaskState::Ready..=TaskState::Complete).contains(&task.status.state);
         }
 
-        difference == Difference::PlacementOnly
-            && !task
-                .node_id
-                .and_then(|id| store.node(id))
-                .is_some_and(|node| {
-                    let placement = &service.spec.task.placement;
-                    constraint::all_match(&placement.constraints, node)
-                        && constraint::platform_fits(&placement.platforms, node)
-                })
+        difference == Difference::PlacementOnly && !is_placed(store, task, &service.spec.task)
     }
+}
+
+/// Returns whether the task has a node, and this node satisfies the placement of `spec`.
+fn is_placed(store: &Store, task: &Task, spec: &TaskSpec) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    node.is_some_and(|node| {
+        constraint::all_match(&spec.placement.constraints, node)
+            && constraint::platform_fits(&spec.placement.platforms, node)
+    })
 }
 
 /// Returns whether a task satisfies the current spec of its service, so that no update replaces it. Clients

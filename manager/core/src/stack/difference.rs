@@ -10,11 +10,10 @@ use shoal_proto::object::Service;
 use shoal_proto::rollout::{FormerSpec, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec, TaskSpec};
 use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackService};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::dependencies::runs_once;
-use super::readiness::failed_update;
+use super::readiness::{failed_update, is_settled};
 use crate::change::Change;
 use crate::revision::{self, Rollback};
 use crate::slot::{Freshness, Slots, is_finished, is_runnable, newest};
@@ -200,7 +199,7 @@ fn is_dead(store: &Store, stack: &Stack, service: &Service, now: Timestamp) -> b
         .tasks()
         .iter()
         .any(|task| is_runnable(task) || task.is_on_standby)
-        && last_tasks.any(|task| task.status.state != TaskState::Complete)
+        && last_tasks.any(|task| !is_settled(task))
 }
 
 fn with_spec(

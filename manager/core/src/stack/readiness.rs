@@ -62,6 +62,12 @@ pub(super) fn failed_update(service: &Service) -> Option<&str> {
     (is_paused && status.hold.is_none()).then_some(status.message.as_str())
 }
 
+/// Returns whether a deployment accepts the end of a slot's last task. A failure from before an import may have done
+/// half of its work, so only a user may repeat it.
+pub(super) fn is_settled(last: &Task) -> bool {
+    last.status.state == TaskState::Complete || last.status.is_imported
+}
+
 pub(super) fn readiness(
     store: &Store,
     stack: &Stack,
@@ -228,7 +234,7 @@ impl Judge<'_> {
             });
         }
         if !current.iter().any(|task| is_runnable(task)) {
-            if last.status.state == TaskState::Complete {
+            if is_settled(last) {
                 return Some(Stage::Done);
             }
             self.blame(Trouble::Failed, last);

@@ -44,7 +44,7 @@ async fn stop_in_docker(swarms: &Swarms<'_>, cutover: &Cutover) -> anyhow::Resul
         bail!("the service {name} was changed in Docker after the import began");
     }
 
-    let services = Vec::from_iter(cutover.services.iter().filter(|one| !one.is_job));
+    let services = Vec::from_iter(cutover.services.iter().filter(|one| !one.stays_in_docker));
     for service in &services {
         remove(swarms.docker(), &format!("/services/{}", service.docker_id)).await?;
     }

@@ -81,7 +81,11 @@ pub(super) async fn provide(
 /// run in neither cluster.
 pub(super) async fn give_back(swarms: &Swarms<'_>, cutover: &Cutover) -> anyhow::Result<()> {
     let mut images = BTreeSet::new();
-    for service in cutover.services.iter().filter(|service| !service.is_job) {
+    for service in cutover
+        .services
+        .iter()
+        .filter(|service| !service.stays_in_docker)
+    {
         let spec = ServiceSpec::deserialize(&service.docker_spec)?;
         images.insert(spec.task_template.image().to_owned());
     }

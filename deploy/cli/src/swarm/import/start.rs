@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use shoal_api_types::{Accepted, Document, Node, Service, ServiceSpec, Task};
+use serde_json::json;
+use shoal_api_types::{Accepted, Document, EndedTask, Node, Service, ServiceSpec, Task};
 use shoal_provision::import::{
-    Cluster, Cutover, MovedService, PAUSED_LABEL, Stage, defer_job, is_held, release, stages,
+    Cluster, Cutover, MovedService, PAUSED_LABEL, Stage, is_held, release, stages,
 };
 use tokio::time::Instant;
 
@@ -34,6 +35,8 @@ pub(super) struct Starter<'a> {
 struct Wanted<'a> {
     service: &'a MovedService,
     spec: Document<ServiceSpec>,
+    /// Empty for Docker, which cannot create an ended task.
+    ended: &'a [EndedTask],
     stages: Vec<Stage<'a>>,
 }
 
@@ -52,7 +55,7 @@ impl<'a> Starter<'a> {
 
     pub(super) async fn start(&self, cutover: &Cutover) -> anyhow::Result<()> {
         let services = cutover.services.iter();
-        let services = services.filter(|one| self.side == Side::Shoal || !one.is_job);
+        let services = services.filter(|one| self.side == Side::Shoal || !one.stays_in_docker);
         let all = services.map(|one| self.wanted(one));
         let all = all.collect::<anyhow::Result<Vec<_>>>()?;
 
@@ -86,9 +89,9 @@ impl<'a> Starter<'a> {
     }
 
     fn wanted<'b>(&self, service: &'b MovedService) -> anyhow::Result<Wanted<'b>> {
-        let spec = match self.side {
-            Side::Docker => &service.docker_spec,
-            Side::Shoal => &service.shoal_spec,
+        let (spec, ended) = match self.side {
+            Side::Docker => (&service.docker_spec, &[][..]),
+            Side::Shoal => (&service.shoal_spec, service.ended.as_slice()),
         };
         let homes = service.homes.iter().map(|home| match self.side {
             Side::Docker => home.docker_id.as_str(),
@@ -97,7 +100,8 @@ impl<'a> Starter<'a> {
         Ok(Wanted {
             service,
             spec: Document::new(spec.clone())?,
-            stages: stages(homes),
+            ended,
+            stages: stages(homes, ended),
         })
     }
 
@@ -109,9 +113,9 @@ impl<'a> Starter<'a> {
     ) -> anyhow::Result<()> {
         let mut spec = ServiceSpec::clone(&wanted.spec);
         present.bind_payloads(spec.container_mut());
-        if wanted.service.is_job {
-            defer_job(&mut spec);
-        } else if let Some(stage) = wanted.stages.first() {
+        if let Some(mut stage) = wanted.stages.first().cloned() {
+            // The nodes of ended tasks have room for the first new one, so that one has to wait for their pause.
+            stage.replicas -= u64::from(!wanted.ended.is_empty());
             stage.apply(&mut spec, &wanted.spec, nodes);
         }
 
@@ -122,9 +126,14 @@ impl<'a> Starter<'a> {
             found.warn();
             login = Some(found.header());
         }
-        let request = self.manager.post("/services/create");
-        let request = request.header(AUTH_HEADER, login);
-        let accepted: Accepted = request.body(wanted.spec.json_of(&spec)?).decode().await?;
+        let body = wanted.spec.json_of(&spec)?;
+        let request = if spec.mode.is_job() || !wanted.ended.is_empty() {
+            let body = json!({"Spec": body, "EndedTasks": wanted.ended});
+            self.manager.post("/shoal/v1/services/import").body(body)
+        } else {
+            self.manager.post("/services/create").body(body)
+        };
+        let accepted: Accepted = request.header(AUTH_HEADER, login).decode().await?;
         output::warnings(&accepted.warnings);
         Ok(())
     }
@@ -139,10 +148,10 @@ impl<'a> Starter<'a> {
         let service = self.service(wanted).await?;
         let reached = service.spec.mode.replicas().unwrap_or(0);
         let stages = wanted.stages.iter().filter(|_| is_held(&service.spec));
-        for stage in stages.filter(|stage| stage.slot >= reached) {
+        for stage in stages.filter(|stage| stage.replicas >= reached) {
             self.pause_only(&Vec::from_iter(stage.paused.clone()))
                 .await?;
-            if stage.slot > reached {
+            if stage.replicas > reached {
                 let apply = |spec: &mut ServiceSpec| stage.apply(spec, &wanted.spec, nodes);
                 self.update(wanted, apply).await?;
             }
@@ -179,12 +188,13 @@ impl<'a> Starter<'a> {
         .await?;
 
         // Docker may give a task that fails at once to the node of a later slot.
-        for (stage, home) in wanted.stages.iter().zip(&wanted.service.homes) {
+        for (home, slot) in wanted.service.homes.iter().zip(1..) {
+            let is_home = |id: &String| *id == home.docker_id || *id == home.shoal_id;
             let mut tasks = running.iter();
-            if tasks.any(|task| task.slot == stage.slot && task.node_id != stage.home) {
+            if tasks.any(|task| task.slot == slot && !is_home(&task.node_id)) {
                 output::note(format!(
-                    "WARNING: {name}.{} does not run on {}, where it had its data",
-                    stage.slot, home.hostname
+                    "WARNING: {name}.{slot} does not run on {}, where it had its data",
+                    home.hostname
                 ));
             }
         }

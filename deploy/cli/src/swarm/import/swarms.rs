@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use shoal_api_types::{Document, SwarmInfo, Volume};
 use shoal_proto::extension::ENCRYPTION_PORT;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_provision::import::{Cluster, Container, Journal, Machine, NodePair, Record, Survey};
 use shoal_provision::is_ready;
 
@@ -31,6 +32,7 @@ pub(super) struct Host {
     pub(super) shoal: Client,
     docker_socket: String,
     docker_info: DaemonInfo,
+    lost_defaults: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -83,7 +85,7 @@ impl Host {
             "{} is not the machine of the node {hostname}: correct it with --login",
             shell.login()
         );
-        Ok(Some(Self {
+        let mut host = Self {
             node: NodePair {
                 hostname,
                 docker_id: docker_info.swarm.node_id.clone(),
@@ -94,7 +96,25 @@ impl Host {
             shoal,
             docker_socket: docker_socket.to_owned(),
             docker_info,
-        }))
+            lost_defaults: Vec::new(),
+        };
+        host.compare_defaults().await;
+        Ok(Some(host))
+    }
+
+    /// A failure is only a warning, because release 0.4 lacks the step.
+    async fn compare_defaults(&mut self) {
+        match self.step(&["lost-defaults"], &[]).await {
+            Ok(text) => {
+                let text = String::from_utf8_lossy(&text);
+                self.lost_defaults = text.lines().map(str::to_owned).collect();
+            }
+            Err(error) => output::note(format!(
+                "WARNING: compare the options of both daemons on {} yourself, such as log-opts: {}",
+                self.node.hostname,
+                error.to_string().lines().next().unwrap_or_default()
+            )),
+        }
     }
 
     fn is_docker_manager(&self) -> bool {
@@ -123,6 +143,7 @@ impl Host {
             docker_volumes: docker_volumes.volumes,
             shoal_volumes: shoal_volumes.volumes,
             remaps_differently: self.docker_info.remaps_users() != shoal_info.remaps_users(),
+            lost_defaults: self.lost_defaults.clone(),
         })
     }
 }
@@ -186,7 +207,9 @@ impl<'a> Swarms<'a> {
         let shoal = &self.context.client;
         let swarm = self.context.swarm().await?;
         let encryption_port = swarm.info.spec.labels.get(ENCRYPTION_PORT);
+        let level = shoal.fetch("/info").await?["Swarm"]["Level"].as_u64();
         Ok(Survey {
+            level: level.map_or(Ok(FIRST_LEVEL), u32::try_from)?,
             docker,
             shoal: cluster(shoal).await?,
             machines,

@@ -11,6 +11,7 @@ use shoal_engine::registry::Credentials;
 use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
+use shoal_proto::object::Service;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::StackService;
 
@@ -84,6 +85,31 @@ async fn ask(engine: &Engine, node: &dyn NodeControl, lookup: &Lookup) -> Result
     tags::look_up(engine, node, &lookup.image, login, lookup.scope).await
 }
 
+/// Returns whether the tag still means the image with which an imported service has ended. A first digest would
+/// change its template, and so run it again.
+async fn keeps_imported_image(
+    manager: &ManagerHandle,
+    present: Option<&Service>,
+    spec: &ServiceSpec,
+) -> bool {
+    let image = &spec.task.container.image;
+    let Some(present) = present.filter(|one| one.spec.task.container.image == *image) else {
+        return false;
+    };
+    let store = manager.local();
+    let has_ended = match present.spec.mode.is_job() {
+        true => present.job.run().is_none() && present.spec.schedule.cron.is_none(),
+        false => (store.notable_tasks(present.id))
+            .any(|task| task.status.is_imported && task.spec.container.image == *image),
+    };
+    let Some(tag) = Reference::parse(image).ok().filter(|_| has_ended) else {
+        return false;
+    };
+
+    let latest = manager.find_tag(&tag.to_string()).await.latest();
+    latest.is_some_and(|tag| tag.is_own && tag.given_at.is_none_or(|at| at <= present.image_since))
+}
+
 /// Settles the digests, and returns the warnings.
 pub(crate) async fn resolve(
     engine: &Engine,
@@ -106,6 +132,11 @@ pub(crate) async fn resolve(
         let spec = &mut service.spec;
         let chosen_platforms = spec.task.placement.platforms.clone();
         let lookup = lookups.get(index).and_then(Option::as_ref);
+        let present = store.service_by_name(&spec.name).map(|found| &**found);
+        if lookup.is_some() && keeps_imported_image(manager, present, spec).await {
+            continue;
+        }
+
         let answer = match lookup.and_then(|lookup| answers.get(lookup)) {
             Some(Ok(found)) => {
                 pin(spec, &found.image());
@@ -119,7 +150,6 @@ pub(crate) async fn resolve(
             None => None,
         };
 
-        let present = store.service_by_name(&spec.name).map(|found| &**found);
         warnings.extend(settle(manager, answer, spec, present).await?);
         if !chosen_platforms.is_empty() {
             Arc::make_mut(&mut spec.task).placement.platforms = chosen_platforms;

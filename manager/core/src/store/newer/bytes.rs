@@ -191,6 +191,7 @@ fn task() -> Object {
         ..Task::default()
     };
     task.status.is_interrupted = true;
+    task.status.is_imported = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

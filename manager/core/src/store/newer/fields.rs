@@ -324,6 +324,9 @@ impl Restrict for TaskStatus {
         if !Feature::Interruptions.is_in(level) {
             self.is_interrupted = false;
         }
+        if !Feature::EndedTasks.is_in(level) {
+            self.is_imported = false;
+        }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
         }
