@@ -112,7 +112,7 @@ pub enum Feature {
     Problems,
     /// The removed services of a stack stop in the reverse order of their dependencies.
     StopOrder,
-    /// An update that waits for a node is a problem of its own kind.
+    /// An old task that is starting or restarting stays while its successor has no node.
     BlockedUpdates,
     /// An imported service keeps the tasks that had ended in Docker from starting.
     EndedTasks,

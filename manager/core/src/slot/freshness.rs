@@ -63,8 +63,8 @@ impl Freshness {
             .or_insert_with(|| difference(&task.spec, &service.spec.task));
         if task.status.is_imported {
             return difference == Difference::Substantial
-                || is_placed(store, task, &task.spec)
-                    && !is_placed(store, task, &service.spec.task);
+                || suits_node(store, task, &task.spec)
+                    && !suits_node(store, task, &service.spec.task);
         }
         if difference == Difference::Substantial
             || task.endpoint_mode != service.spec.endpoint.mode
@@ -79,12 +79,12 @@ impl Freshness {
             return !(TaskState::Ready..=TaskState::Complete).contains(&task.status.state);
         }
 
-        difference == Difference::PlacementOnly && !is_placed(store, task, &service.spec.task)
+        difference == Difference::PlacementOnly && !suits_node(store, task, &service.spec.task)
     }
 }
 
 /// Returns whether the task has a node, and this node satisfies the placement of `spec`.
-fn is_placed(store: &Store, task: &Task, spec: &TaskSpec) -> bool {
+fn suits_node(store: &Store, task: &Task, spec: &TaskSpec) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
     node.is_some_and(|node| {
         constraint::all_match(&spec.placement.constraints, node)
