@@ -241,7 +241,14 @@ pub(crate) async fn import(context: Arc<Context>, mut request: Request) -> Answe
             error: task.err,
         });
     }
-    let mut spec = Box::new(converted(&context, &cluster, &*cluster, body.spec, None)?);
+    let mut spec = Box::new(converted(
+        &context,
+        &request.caller,
+        &cluster,
+        &*cluster,
+        body.spec,
+        None,
+    )?);
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let change = ControlRequest::ImportService { spec, ended };
     send_new(&cluster, request, change).await
