@@ -40,6 +40,8 @@ fn nodes_behind_nat_find_their_addresses_and_work_together() -> anyhow::Result<(
     let hosts = ["m1", "w1", "w2"];
     let mut gateway =
         "sysctl -qew net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=0".to_owned();
+    // A virtual cable leaves checksums unfinished, and NAT then spoils that of a VXLAN packet. A real card completes them.
+    gateway += "; iptables -t mangle -A PREROUTING -p udp -j CHECKSUM --checksum-fill";
     for (number, host) in (1..).zip(hosts) {
         // No host reaches the inner address of another, or its own outer address.
         let inner = lab.address(host)?;
