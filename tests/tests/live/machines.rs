@@ -210,6 +210,12 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
     let queue = "shoal run -d --name queue --restart always -v /var/tmp:/work \
         $(shoal inspect -f {{.Image}} $(shoal ps -q)) sh -c 'until busybox rm /work/enough; do sleep 0.1; done'";
     machines.on("m2", &format!("{queue} && sleep 1"))?.ok()?;
+    let started = || {
+        machines
+            .on("m2", "shoal inspect -f {{.State.StartedAt}} queue")?
+            .ok()
+    };
+    let first_start = started()?;
     let upgrade_to = |name: &str, fault: &str| {
         let enough = r#"[ "$1 $2" != "daemon --group" ] || touch /var/tmp/enough"#;
         let lines =
@@ -235,8 +241,7 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
         assert_eq!(releases(&machines)?, ["good", "good"]);
     }
 
-    let restarts = machines.on("m2", "shoal inspect -f {{.RestartCount}} queue")?;
-    assert_ne!(restarts.ok()?, "0");
+    assert_ne!(started()?, first_start);
     machines.on("m2", "shoal rm -f queue")?.ok()?;
 
     machines.kill_at(
