@@ -171,6 +171,7 @@ fn a_manager_of_the_fourth_release_keeps_its_targets_routes_and_receivers() -> a
     for (path, field, expected) in [
         ("/shoal/v1/backup-targets", "/0/Keep", "14d,0w,12m"),
         ("/shoal/v1/backup-targets", "/0/Services/0", "notes"),
+        ("/shoal/v1/stacks/shop/history", "/2/Author", "unix:0"),
         ("/shoal/v1/receivers", "/0/Name", "team"),
         ("/shoal/v1/routes", "/Routes/1/RedirectsTo", "site.test"),
         (
@@ -182,7 +183,6 @@ fn a_manager_of_the_fourth_release_keeps_its_targets_routes_and_receivers() -> a
         let found = get(&host, path)?;
         ensure!(found.pointer(field) == Some(&expected.into()), "{found}");
     }
-    shows(&daemon, "stack history shop", "unix:0")?;
     finish(daemon, &host)
 }
 
