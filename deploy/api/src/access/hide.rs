@@ -79,8 +79,6 @@ pub(crate) fn payload(caller: &Caller, spec: &mut PayloadSpec) {
 
 pub(crate) fn cluster(caller: &Caller, spec: &mut ClusterSpec) {
     if !sees_values(caller, None) {
-        // The address of an external CA may be all that is needed to get a certificate.
-        spec.ca_config.external_cas.clear();
         values::hide(values::of_cluster(spec));
     }
 }
@@ -211,6 +209,6 @@ mod tests {
         let mut seen = present.clone();
         cluster(&viewer, &mut seen);
         restore_cluster(&mut seen, present.clone()).unwrap();
-        assert_eq!(seen.task_defaults, present.task_defaults);
+        assert_eq!(seen, present);
     }
 }

@@ -72,8 +72,7 @@ pub(super) fn of_cluster(spec: &mut ClusterSpec) -> Vec<Secret<'_>> {
     let ClusterSpec {
         labels,
         task_defaults,
-        // See `super::cluster`.
-        ca_config: _,
+        ca_config,
         name: _,
         orchestration: _,
         raft: _,
@@ -81,6 +80,12 @@ pub(super) fn of_cluster(spec: &mut ClusterSpec) -> Vec<Secret<'_>> {
         encryption_config: _,
     } = spec;
     let mut all = of_entries("Labels", labels, stored::ClusterSpec::is_secret);
+    // The address of an external CA may be all that is needed to get a certificate.
+    for (number, ca) in (1..).zip(&mut ca_config.external_cas) {
+        let place = format!("external CA {number}");
+        all.extend(of_entries(&place, &mut ca.options, |_| true));
+        all.push(Secret::whole(place, &mut ca.url));
+    }
     if let Some(driver) = &mut task_defaults.log_driver {
         all.extend(of_entries("LogDriver.Options", &mut driver.options, |_| {
             true
