@@ -19,6 +19,7 @@ use shoal_proto::time::Timestamp;
 use super::Planned;
 use super::service::new_service;
 use crate::change::{Change, NewTask};
+use crate::job;
 use crate::restart::should_restart;
 use crate::store::Store;
 
@@ -32,8 +33,7 @@ pub(super) fn service(
     store.require(Feature::EndedTasks, "the import of ended tasks")?;
     let (mut service, reply) = new_service(store, spec, ids, now)?;
     if service.spec.mode.is_job() {
-        service.job.runs.clear();
-        service.job.is_deferred = true;
+        job::mark_imported(&mut service);
     }
 
     let mut slots = BTreeSet::new();

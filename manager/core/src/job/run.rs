@@ -7,6 +7,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::job::{Overlap, Run, RunState};
 use shoal_proto::object::Service;
 use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
 use super::Progress;
@@ -18,7 +19,8 @@ use crate::calendar::Calendar;
 const KEPT_RUNS: usize = 10;
 
 /// Completes a request that gives a job a spec; `old` is `None` for a new one. As in Swarm, each such request
-/// begins a run, unless the job has or had a schedule. Does nothing to other services.
+/// begins a run, unless the job has or had a schedule, or has done this work before its import.
+/// Does nothing to other services.
 pub(crate) fn accept_spec(old: Option<&Service>, service: &mut Service, now: Timestamp) {
     if !service.spec.mode.is_job() {
         return;
@@ -37,12 +39,27 @@ pub(crate) fn accept_spec(old: Option<&Service>, service: &mut Service, now: Tim
         status.queued = None;
     }
 
-    service.job.is_deferred = schedule.cron.is_some() || before.cron.is_some();
+    service.job.is_imported &= old.is_some_and(|old| does_same_work(old, &service.spec));
+    service.job.is_deferred =
+        schedule.cron.is_some() || before.cron.is_some() || service.job.is_imported;
     if !service.job.is_deferred {
         // The run takes the next version, whether or not the request has changed the tasks.
         service.spec_version = old.map_or(0, |old| old.spec_version);
         begin(service, None, now);
     }
+}
+
+/// Takes back the first run of a new job, because the job has run in another cluster.
+pub(crate) fn mark_imported(service: &mut Service) {
+    service.job.runs.clear();
+    service.job.is_deferred = true;
+    service.job.is_imported = true;
+}
+
+/// Returns whether a spec has the container of a service, and forces no update.
+pub(crate) fn does_same_work(service: &Service, spec: &ServiceSpec) -> bool {
+    let (old, new) = (&service.spec.task, &spec.task);
+    old.container.is_same_container(&new.container) && old.force_update == new.force_update
 }
 
 /// Returns the job with a new run that a user has requested.
@@ -89,6 +106,7 @@ pub(super) fn add(
     skipping_nodes: BTreeSet<NodeId>,
     now: Timestamp,
 ) {
+    service.job.is_imported = false;
     let runs = &mut service.job.runs;
     while runs.len() >= KEPT_RUNS
         && let Some(oldest) = runs.iter().position(|run| !run.is_running())

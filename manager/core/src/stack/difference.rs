@@ -92,9 +92,23 @@ pub(super) fn difference(
     let mut without = store.clone();
     without.apply_scratch(now, &removal)?;
     let mut replacement = create(&without, stack, &wanted.spec, now, ids)?;
+    // A service that others await becomes a job, which must not repeat the work from before its import.
+    if wanted.spec.mode.is_job()
+        && !is_forced
+        && has_ended_before_import(store, present)
+        && job::does_same_work(present, &adapted(wanted, &present.spec))
+    {
+        job::mark_imported(Arc::make_mut(&mut replacement.service));
+        replacement.changes = vec![Change::create(Arc::clone(&replacement.service))];
+    }
     replacement.action = Action::Replace;
     replacement.changes.insert(0, removal);
     Ok(replacement)
+}
+
+fn has_ended_before_import(store: &Store, service: &Service) -> bool {
+    let mut tasks = store.tasks_of_service(service.id).peekable();
+    service.job.is_imported || tasks.peek().is_some() && tasks.all(|task| task.status.is_imported)
 }
 
 /// Returns the wanted spec with the parts of the present one that no file sets.
@@ -189,6 +203,7 @@ fn is_dead(store: &Store, stack: &Stack, service: &Service, now: Timestamp) -> b
             .run()
             .is_none_or(|run| run.state == RunState::Failed);
         return has_failed
+            && !service.job.is_imported
             && (!service.job.is_deferred || runs_once(&stack.revision.spec, &service.spec.name));
     }
 
@@ -218,7 +233,10 @@ fn with_spec(
             // Every update begins a run, but new labels or credentials are no reason to repeat a migration.
             updated.job = present.job.clone();
             updated.spec_version = present.spec_version;
-        } else if updated.job.is_deferred && runs_once(&stack.revision.spec, &updated.spec.name) {
+        } else if updated.job.is_deferred
+            && !updated.job.is_imported
+            && runs_once(&stack.revision.spec, &updated.spec.name)
+        {
             // The update that removes a schedule begins no run.
             updated = job::run_now(&updated, true, now)?;
             updated.job.is_deferred = false;

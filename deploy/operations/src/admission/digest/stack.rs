@@ -97,11 +97,9 @@ async fn keeps_imported_image(
         return false;
     };
     let store = manager.local();
-    let has_ended = match present.spec.mode.is_job() {
-        true => present.job.run().is_none() && present.spec.schedule.cron.is_none(),
-        false => (store.notable_tasks(present.id))
-            .any(|task| task.status.is_imported && task.spec.container.image == *image),
-    };
+    let has_ended = present.job.is_imported
+        || (store.notable_tasks(present.id))
+            .any(|task| task.status.is_imported && task.spec.container.image == *image);
     let Some(tag) = Reference::parse(image).ok().filter(|_| has_ended) else {
         return false;
     };

@@ -141,6 +141,9 @@ fn an_imported_job_waits_for_a_request() {
     let mut spec = once(global("migrate"));
     spec.mode = ServiceMode::GlobalJob;
     let id = import(&mut world, spec, &[]).unwrap();
+    world.update(id, |spec| {
+        spec.labels = [("team".into(), "a".into())].into()
+    });
     world.run();
     assert_eq!(world.show(id), "");
 
@@ -172,6 +175,44 @@ fn a_deployment_of_the_same_file_neither_repeats_nor_awaits_an_ended_task() {
         shop.set_image("seed", "seed:2");
         shop.deploy();
         assert_eq!(shop.world.running(id).len(), 1);
+    }
+}
+
+#[test]
+fn a_deployment_that_awaits_an_imported_service_does_not_repeat_it() {
+    let job = ServiceMode::ReplicatedJob {
+        completions: 1,
+        max_concurrent: 1,
+    };
+    let one = ServiceMode::Replicated { replicas: 1 };
+    for (mode, tasks) in [(one, vec![ended(1, 1, "")]), (job, Vec::new())] {
+        let mut shop = Shop::new();
+        shop.file.services.clear();
+        shop.add("seed");
+        shop.add("app");
+        shop.depend("app", "seed").condition = Condition::Completed;
+        let mut spec = once(shop.spec("seed").clone());
+        spec.mode = mode;
+        spec.update = None;
+        *shop.spec("seed") = spec.clone();
+
+        spec.labels.insert(NAMESPACE_LABEL.into(), STACK.into());
+        Arc::make_mut(&mut spec.task).container.labels = spec.labels.clone();
+        import(&mut shop.world, spec.clone(), &tasks).unwrap();
+        let runs = |shop: &Shop| {
+            let seed = shop.world.store.service_by_name(&spec.name).unwrap();
+            seed.job.runs.len()
+        };
+        for _ in 0..2 {
+            shop.deploy();
+            assert_eq!(shop.stack().revision.state, StackState::Deployed);
+            assert_eq!(runs(&shop), 0);
+        }
+
+        shop.set_image("seed", "seed:2");
+        shop.world.fates.insert("seed:2".into(), Fate::Completes);
+        shop.deploy();
+        assert_eq!(runs(&shop), 1);
     }
 }
 

@@ -178,6 +178,7 @@ fn job_status() -> JobStatus {
         ..Run::default()
     };
     JobStatus {
+        is_imported: true,
         runs: vec![run],
         skipping_nodes: [NodeId::from_bits(1)].into(),
         failure: Some(JobFailure::default()),

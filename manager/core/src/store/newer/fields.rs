@@ -230,6 +230,7 @@ impl Restrict for Service {
 
 impl Restrict for JobStatus {
     fn restrict(&mut self, level: u32) {
+        self.is_imported &= Feature::EndedTasks.is_in(level);
         if !Feature::Jobs.is_in(level) {
             *self = Self::default();
         }
