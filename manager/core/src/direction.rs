@@ -6,6 +6,9 @@ use shoal_proto::object::{Service, UpdateState};
 use shoal_proto::rollout::Hold;
 use shoal_proto::spec::{ServiceSpec, UpdateConfig, UpdateOrder};
 
+/// The message of an update that nothing holds up.
+pub(crate) const IN_PROGRESS: &str = "update in progress";
+
 /// Returns whether a rollback is running or has paused.
 pub(crate) fn is_going_back(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
@@ -62,6 +65,12 @@ pub(crate) fn awaits_verdict(service: &Service) -> bool {
 pub fn is_comparing(service: &Service) -> bool {
     let status = service.update_status.as_ref();
     awaits_verdict(service) && status.is_some_and(|status| status.comparison.is_none())
+}
+
+/// Returns whether an update has found no old task to replace, so that the first tasks of the service are its own.
+pub(crate) fn makes_first_tasks(service: &Service) -> bool {
+    let status = service.update_status.as_ref();
+    status.is_some_and(|status| status.state == UpdateState::Updating && status.total_slots == 0)
 }
 
 /// Returns whether an update or a rollback runs or is paused.

@@ -335,6 +335,10 @@ pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
         .iter()
         .filter(|task| task.desired_state == TaskState::Ready && !task.status.state.is_terminal())
     {
+        // After a long wait for a node, the limit below would be over at once. The placement renews it.
+        if task.by_update && task.status.state < TaskState::Assigned && !blockers.is_empty() {
+            continue;
+        }
         let stopped_by = match blockers.iter().max() {
             // An agent that never reports the end of a task must not block the slot forever.
             // A prepared task does not change any more, so its predecessor was told to stop after this

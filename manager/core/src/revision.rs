@@ -14,7 +14,9 @@ use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
-use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished, wanted_canaries};
+use crate::direction::{
+    IN_PROGRESS, canaries, changes_tasks, has_failed, is_unfinished, wanted_canaries,
+};
 use crate::slot::Source;
 use crate::store::Store;
 use crate::{job, validate};
@@ -164,8 +166,14 @@ pub(crate) fn update(
         Difference::Tasks => false,
     };
     updated.update_status.take_if(|_| !keeps_status);
+    // No old task would begin this update, but clients wait for its completion.
     if difference == Difference::Tasks && awaits_tasks(store, service) {
-        updated.update_status = Some(crate::update::without_old_tasks(now));
+        updated.update_status = Some(UpdateStatus {
+            started_at: now,
+            message: IN_PROGRESS.to_owned(),
+            is_promoted: true,
+            ..UpdateStatus::default()
+        });
     }
     // A client that has changed the settings of canaries must not take the old wait for the new one.
     if let Some(status) = &mut updated.update_status

@@ -16,13 +16,14 @@ use shoal_proto::time::Timestamp;
 
 use crate::allocator;
 use crate::change::NewTask;
+use crate::direction::makes_first_tasks;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::{in_the_way, should_restart};
 use crate::store::{Store, host_ports};
 
 pub(crate) use crate::change::Source;
-pub(crate) use eligible::Eligible;
+pub(crate) use eligible::{Eligible, runs_somewhere};
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use origin::Origin;
@@ -63,6 +64,11 @@ pub(crate) fn is_placed(task: &Task) -> bool {
 /// Returns whether the allocator or the scheduler has found no room for a task.
 pub(crate) fn is_unplaced(task: &Task) -> bool {
     !is_placed(task) && !task.status.error.is_empty()
+}
+
+/// Returns whether an update has created a task, and has not told it to start yet.
+pub(crate) fn is_successor(task: &Task) -> bool {
+    task.by_update && task.desired_state == TaskState::Ready
 }
 
 /// Returns when a task that has ended began to run. A short task may end before it is reported as running.
@@ -162,5 +168,7 @@ pub(crate) fn fill(
         ..NewTask::default()
     };
     origin.mark(&mut task);
+    task.by_update |=
+        matches!(origin, Origin::EmptySlot(Source::Current)) && makes_first_tasks(service);
     draft.new_task(task);
 }

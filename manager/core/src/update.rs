@@ -33,9 +33,9 @@ pub(crate) use losses::renew_deadlines;
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};
-pub(crate) use replace::{held_back, is_successor, make_way, replace, successors};
+pub(crate) use replace::{held_back, make_way, replace, successors};
 pub(crate) use reserve::Reserve;
-pub(crate) use status::{conclude, has_new_failures, judge, keep_delay, without_old_tasks};
+pub(crate) use status::{conclude, has_new_failures, judge, keep_delay};
 
 /// Returns whether an update or a rollback has neither completed nor failed. It may be held.
 pub(crate) fn is_running(service: &Service) -> bool {

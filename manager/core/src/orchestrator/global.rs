@@ -16,7 +16,7 @@ use crate::drain;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
 use crate::slot::{
-    Eligible, Freshness, Origin, Source, fill, is_finished, is_runnable, is_serving, tasks_in,
+    Eligible, Origin, Source, fill, is_finished, is_runnable, runs_somewhere, tasks_in,
 };
 use crate::store::Store;
 
@@ -56,15 +56,6 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
     }
 }
 
-/// Returns whether a task that satisfies the current spec runs, or has done its work.
-fn runs_somewhere(store: &Store, service: &Arc<Service>) -> bool {
-    let mut freshness = Freshness::new(service);
-    store.tasks_of_service(service.id).any(|task| {
-        (is_serving(task) || task.status.state == TaskState::Complete)
-            && !freshness.is_dirty(store, task)
-    })
-}
-
 /// Returns whether a node in service satisfies the constraints of its task, but not the current ones.
 fn is_newly_excluded(store: &Store, service: &Service, node: &Node) -> bool {
     let suits = |spec: &TaskSpec| all_match(&spec.placement.constraints, node);
@@ -97,33 +88,31 @@ fn is_wrong_image(draft: &Draft<'_>, service: &Service, eligible: &Eligible, nod
 /// to one node.
 pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<NodeId>) {
     let eligible = Eligible::new(service);
-    let nodes: Vec<NodeId> = match only {
-        Some(node) => draft
-            .store
-            .node(node)
-            .into_iter()
-            .filter(|node| fits(&eligible, node))
-            .map(|n| n.id)
-            .collect(),
-        None => draft
-            .store
-            .nodes()
-            .filter(|node| fits(&eligible, node))
-            .map(|node| node.id)
-            .collect(),
+    let proven = Eligible::of_proven_spec(&draft.store, service);
+    let is_wanted = |node: &&Arc<Node>| {
+        fits(&eligible, node) || proven.as_ref().is_some_and(|proven| fits(proven, node))
     };
+    let store = &draft.store;
+    let nodes: Vec<Arc<Node>> = match only {
+        Some(node) => Vec::from_iter(store.node(node).filter(is_wanted).cloned()),
+        None => store.nodes().filter(is_wanted).cloned().collect(),
+    };
+
     let mut source = None;
     for node in nodes {
         let key = SlotKey {
             service: service.id,
-            slot: Slot::OnNode(node),
+            slot: Slot::OnNode(node.id),
         };
         let slot = tasks_in(&draft.store, key);
         if !slot.iter().any(|task| is_runnable(task)) && !is_finished(&slot, draft.now) {
             let source = source
                 .get_or_insert_with(|| Source::of_empty_slots(&draft.store, service, draft.now));
-            let origin = Origin::EmptySlot(source.for_slot(&draft.store, service, &slot));
-            fill(draft, service, key, &slot, TaskState::Running, origin);
+            let source = source.for_slot(&draft.store, service, &slot);
+            if source != Source::Current || eligible.matches(&node) {
+                let origin = Origin::EmptySlot(source);
+                fill(draft, service, key, &slot, TaskState::Running, origin);
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use super::Dirty;
 use crate::change::{Object, ObjectKey};
 use crate::plan::{Due, SlotKey};
 use crate::restart::is_gone;
-use crate::slot::is_runnable;
+use crate::slot::{is_runnable, is_unplaced};
 use crate::store::{Event, Store, stack_name};
 use crate::volumes::moves::{is_drained, may_be_tied};
 use crate::{allocator, drain, update};
@@ -289,14 +289,19 @@ impl Dirty {
             update::is_running(service)
                 || service.pending_delete
                 // The first task that runs lets a global service leave the nodes that it excludes.
-                || service.spec.mode.is_global() && takes_over
+                || service.spec.mode.is_global() && takes_over && has_failures(service)
                 // An update also fills a slot whose outdated task is not restarted.
                 || (service.spec_version != after.spec_version
                     && (!is_runnable(after) || allocator::has_former_address(store, service)))
         };
         let is_moving = after.by_move.is_some() && before.is_none_or(|old| !old.status.can_serve())
             || service.is_some_and(|service| service.is_rebalancing());
-        if is_moving || (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
+        // An update leaves a new task of an older spec alone until the scheduler has judged it.
+        let is_refused = is_unplaced(after) && before.is_none_or(|old| !is_unplaced(old));
+        if is_moving
+            || (moved || !same || is_refused)
+                && service.is_some_and(|service| waits_for_task(service))
+        {
             self.services.insert(after.service_id);
         }
     }
@@ -329,6 +334,11 @@ impl Dirty {
             );
         }
     }
+}
+
+fn has_failures(service: &Service) -> bool {
+    let status = service.update_status.as_ref();
+    status.is_some_and(|status| !status.state.is_completed() || status.failed_slots > 0)
 }
 
 /// Returns the stacks that have changed, or whose members or tasks have.

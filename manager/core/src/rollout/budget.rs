@@ -1,14 +1,16 @@
 //! The number of slots of a service that may change at the same time.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use shoal_proto::object::Service;
+use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateOrder;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::moves;
 use crate::plan::SlotKey;
-use crate::slot::is_serving;
+use crate::slot::{is_alive, is_serving};
 use crate::store::Store;
 use crate::update::{self, SlotState};
 
@@ -52,7 +54,9 @@ impl Budget {
                     budget.busy.insert(state.key);
                     budget.changes_at = Some(at.min(budget.changes_at.unwrap_or(at)));
                 }
-                None if counts && state.is_changing() || has_reserve(state) => {
+                None if counts && (state.is_changing() || is_overdue(state))
+                    || has_reserve(state) =>
+                {
                     budget.busy.insert(state.key);
                 }
                 None => budget.resting += usize::from(state.rests_until.is_some()),
@@ -105,6 +109,13 @@ impl Budget {
             .filter(|_| is_overdrawn)
             .collect()
     }
+}
+
+/// Returns whether a replica has failed for lack of a node, and its task is still there. If the update went on,
+/// all old tasks would stop together when a node fits.
+fn is_overdue(state: &SlotState<'_>) -> bool {
+    let is_waiting = |task: &Arc<Task>| is_alive(task) && task.status.state < TaskState::Preparing;
+    state.key.slot.node().is_none() && state.culprit().is_some_and(is_waiting)
 }
 
 /// Returns whether the old task of a slot runs beside the new one. A move would stop one of them.

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use shoal_proto::object::{Node, Service};
 use shoal_proto::spec::{Availability, TaskSpec};
+use shoal_proto::task_state::TaskState;
 
+use super::{Freshness, is_serving};
 use crate::constraint::{self, Constraint};
 use crate::restart::is_gone;
+use crate::store::Store;
 
 /// Selects the nodes on which a global service runs.
 pub(crate) struct Eligible {
@@ -16,11 +19,32 @@ pub(crate) struct Eligible {
 
 impl Eligible {
     pub(crate) fn new(service: &Service) -> Self {
-        let constraints = constraint::parse_all(&service.spec.task.placement.constraints).ok();
+        Self::of(&service.spec.task)
+    }
+
+    fn of(spec: &Arc<TaskSpec>) -> Self {
         Self {
-            constraints,
-            spec: Arc::clone(&service.spec.task),
+            constraints: constraint::parse_all(&spec.placement.constraints).ok(),
+            spec: Arc::clone(spec),
         }
+    }
+
+    /// Returns the nodes of the proven spec, as long as a global service with other constraints runs nowhere.
+    pub(crate) fn of_proven_spec(store: &Store, service: &Arc<Service>) -> Option<Self> {
+        let proven = &service.proven.as_ref()?.spec.task;
+        let is_waiting = service.spec.mode.is_global()
+            && proven.placement.constraints != service.spec.task.placement.constraints
+            && !runs_somewhere(store, service);
+        is_waiting.then(|| Self::of(proven))
+    }
+
+    /// Returns whether a global service may not leave some node yet that its constraints exclude.
+    pub(crate) fn has_stranded_nodes(store: &Store, service: &Arc<Service>) -> bool {
+        Self::of_proven_spec(store, service).is_some_and(|proven| {
+            let current = Self::new(service);
+            let mut nodes = store.nodes();
+            nodes.any(|node| proven.matches(node) && !current.meets_constraints(node))
+        })
     }
 
     pub(crate) fn matches(&self, node: &Node) -> bool {
@@ -47,4 +71,13 @@ impl Eligible {
             && node.spec.availability != Availability::Drain
             && self.meets_constraints(node)
     }
+}
+
+/// Returns whether a task that satisfies the current spec runs, or has done its work.
+pub(crate) fn runs_somewhere(store: &Store, service: &Arc<Service>) -> bool {
+    let mut freshness = Freshness::new(service);
+    store.tasks_of_service(service.id).any(|task| {
+        (is_serving(task) || task.status.state == TaskState::Complete)
+            && !freshness.is_dirty(store, task)
+    })
 }

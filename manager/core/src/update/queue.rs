@@ -14,13 +14,13 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use super::{Phase, SlotState, config, is_advancing, is_of_update};
+use super::{Phase, SlotState, config, is_advancing, is_blocked, is_of_update};
 use crate::constraint::{all_match, platform_fits};
 use crate::direction::{canaries, is_going_back};
 use crate::draft::Draft;
 use crate::drain;
 use crate::plan::Due;
-use crate::slot::{is_runnable, is_serving};
+use crate::slot::{is_alive, is_placed, is_runnable, is_serving};
 
 /// Time for which a new task has to run, unless the monitoring period is shorter.
 const TRIAL: Duration = Duration::from_secs(5);
@@ -52,6 +52,15 @@ pub(crate) fn queue<'s, 'a>(
     if queue.iter().any(is_included) || states.iter().any(SlotState::is_changing) {
         queue.retain(is_included);
     }
+
+    // A new task with the proven spec has to get its node first, or it would give way to one that finds none.
+    let store = &draft.store;
+    let is_waiting = store
+        .hindered_tasks(service.id)
+        .any(|task| is_blocked(store, task));
+    let is_new =
+        |task: &Arc<Task>| is_alive(task) && !is_placed(task) && task.status.error.is_empty();
+    queue.retain(|state| !state.tasks.iter().any(is_new) || !is_waiting && is_included(state));
 
     queue.sort_by_cached_key(|state| {
         // New canaries take the place of earlier ones, so that only one version is on trial.

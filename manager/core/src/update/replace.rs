@@ -22,14 +22,14 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::is_running;
-use crate::allocator::uses_ingress;
+use crate::allocator::{Shortage, uses_ingress};
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::scheduler;
 use crate::slot::{
     Freshness, Origin, fill, holds_host_port, is_alive, is_placed, is_runnable, is_serving,
-    is_unplaced, predecessor, tasks_in,
+    is_successor, is_unplaced, predecessor, tasks_in,
 };
 use crate::store::Store;
 
@@ -80,11 +80,6 @@ pub(crate) fn successors(store: &Store, services: &[ServiceId]) -> Vec<TaskId> {
         .filter(|task| is_successor(task) && task.restart.attempts == 0)
         .map(|task| task.id)
         .collect()
-}
-
-/// Returns whether an update has created a task, and has not told it to start yet.
-pub(crate) fn is_successor(task: &Task) -> bool {
-    task.by_update && task.desired_state == TaskState::Ready
 }
 
 /// Stops the old tasks of those [`successors`] that have just got a node, unless their preparation has to be awaited.
@@ -203,9 +198,13 @@ fn lacks_only_address(store: &Store, task: &Task, now: Timestamp) -> bool {
         .ingress_network()
         .filter(|_| uses_ingress(&task.ports));
     let networks = task.spec.networks.iter().map(|one| one.target);
+    let is_full = |id| {
+        let shortage = store.network(id).and_then(|one| Shortage::of(store, one));
+        shortage.is_some_and(|shortage| shortage.used >= shortage.usable)
+    };
     networks
         .chain(mesh.map(|mesh| mesh.id))
-        .all(|id| old.networks.iter().any(|held| held.network == id))
+        .all(|id| old.networks.iter().any(|held| held.network == id) || !is_full(id))
         && store.tie_of(task).is_none()
         && scheduler::fits_after(store, task, old, now)
 }

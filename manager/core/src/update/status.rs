@@ -5,19 +5,18 @@ use std::sync::Arc;
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::spec::FailureAction;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::queue::missing_canaries;
-use super::{Phase, SlotState, config, is_running, losses, reason, survey};
+use super::{Phase, SlotState, config, is_of_update, is_running, losses, reason, survey};
 use crate::allocator;
 use crate::change::ServicePatch;
-use crate::direction::{has_failed, is_going_back, wanted_canaries};
+use crate::direction::{
+    IN_PROGRESS, has_failed, is_going_back, makes_first_tasks, wanted_canaries,
+};
 use crate::draft::Draft;
 use crate::revision::{self, Rollback};
-use crate::slot::{Slots, is_alive, is_runnable};
-
-const IN_PROGRESS: &str = "update in progress";
+use crate::slot::{Eligible, Slots, is_runnable};
 
 fn current(draft: &Draft<'_>, service: &Arc<Service>) -> Arc<Service> {
     draft.store.service(service.id).unwrap_or(service).clone()
@@ -96,6 +95,17 @@ fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) -> Option
     if running.is_some_and(|status| status.total_slots > 0) {
         return Some(Arc::clone(service));
     }
+    let has_own = |slot: &[Arc<Task>]| slot.iter().any(|task| is_of_update(service, task));
+    if let Some(status) = running.filter(|_| makes_first_tasks(service))
+        && slots.iter().any(|(_, slot)| has_own(slot))
+    {
+        let status = UpdateStatus {
+            total_slots: slots.iter().count() as u64,
+            ..status.clone()
+        };
+        return Some(set_status(draft, service, status));
+    }
+
     let ended = last.filter(|_| running.is_none());
     let is_current = |task: &Arc<Task>| task.spec_version == service.spec_version;
     if has_failed(service) || slots.tasks().iter().all(is_current) {
@@ -200,7 +210,8 @@ pub(crate) fn conclude(
         missing_canaries(service, states).is_some_and(|missing| missing == 0 || !has_more);
     let may_end = !needs_promotion && status.hold != Some(Hold::User);
 
-    let is_watching = is_watching || awaits_first_tasks(&status, states);
+    // The nodes of a global service may be away for a moment, and need the proven spec when they return.
+    let may_end = may_end && !Eligible::has_stranded_nodes(&draft.store, service);
     if may_end && !is_watching && !has_more && !is_resting {
         // The completion drops the proven spec, which a task of this plan may still need.
         let mut tasks = states.iter().flat_map(|state| state.tasks);
@@ -225,25 +236,6 @@ pub(crate) fn conclude(
         return Arc::clone(service);
     }
     set_status(draft, service, status)
-}
-
-/// Returns whether an update has found no old task, and the tasks with its spec are still starting.
-fn awaits_first_tasks(status: &UpdateStatus, states: &[SlotState<'_>]) -> bool {
-    let is_starting = |task: &Arc<Task>| is_alive(task) && task.status.state < TaskState::Running;
-    status.total_slots == 0
-        && status.state == UpdateState::Updating
-        && states.iter().flat_map(|state| state.tasks).any(is_starting)
-}
-
-/// Returns the status of an update that arrives before the service has its first tasks. No old task would begin it,
-/// but clients wait for its completion.
-pub(crate) fn without_old_tasks(now: Timestamp) -> UpdateStatus {
-    UpdateStatus {
-        started_at: now,
-        message: IN_PROGRESS.to_owned(),
-        is_promoted: true,
-        ..UpdateStatus::default()
-    }
 }
 
 fn canary_message(service: &Service, status: &UpdateStatus) -> String {

@@ -90,12 +90,69 @@ fn the_failure_action_continue_stops_nothing_and_hides_nothing() {
         });
         let before = world.running(web);
         world.update(web, mistype);
-        for _ in 0..5 {
+        for _ in 0..3 {
             world.run();
             assert_waits(&world, web, &before, "sdd");
             world.pass(700);
         }
+
+        world.add_node(3);
+        world.label(3, "disk", "sdd");
+        for _ in 0..30 {
+            world.turn();
+            let least = before.len().saturating_sub(1);
+            let is_kept = mode.is_global() || world.running(web).len() >= least;
+            assert!(is_kept, "{}", world.show(web));
+        }
+        assert_eq!(Vec::from_iter(world.on_nodes(web).into_keys()), [3]);
     }
+}
+
+#[test]
+fn a_global_service_returns_to_its_nodes_while_its_update_waits() {
+    for seconds in [0, 700] {
+        let (mut world, web) = start(2, ServiceMode::Global, UpdateOrder::StopFirst, |_| ());
+        world.update(web, mistype);
+        world.run();
+        world.pass(seconds);
+        for availability in [Availability::Drain, Availability::Active] {
+            world.run();
+            (1..=2).for_each(|node| world.availability(node, availability));
+        }
+        world.run();
+        assert_eq!(world.running(web).len(), 2, "{}", world.show(web));
+        assert_eq!(world.problems(), ["update:web"], "{}", world.show(web));
+    }
+}
+
+#[test]
+fn new_replicas_start_while_an_update_waits() {
+    for order in ORDERS {
+        let (mut world, web) = start(2, MODES[0], order, |spec| {
+            spec.update.get_or_insert_default().parallelism = 0;
+        });
+        world.update(web, mistype);
+        world.run();
+        world.scale(web, 3);
+        world.run();
+        assert_eq!(world.running(web).len(), 3, "{}", world.show(web));
+    }
+}
+
+#[test]
+fn a_successor_that_has_waited_long_still_waits_for_the_stop() {
+    let old = |spec: &mut ServiceSpec| constrain(spec, "ssd");
+    let (mut world, web) = start(1, MODES[0], UpdateOrder::StopFirst, old);
+    world.update(web, mistype);
+    world.run();
+    world.pass(300);
+    world.stubborn = true;
+    world.label(1, "disk", "hdd");
+    world.run();
+    world.add_node(2);
+    world.label(2, "disk", "sdd");
+    world.run();
+    assert!(world.running(web).is_empty(), "{}", world.show(web));
 }
 
 #[test]
@@ -268,9 +325,14 @@ fn a_global_service_leaves_its_nodes_only_when_it_runs_on_the_new_one() {
 }
 
 #[test]
-fn an_update_before_the_first_task_completes_when_the_tasks_run() {
-    for mode in MODES {
+fn an_update_before_the_first_task_is_judged_by_the_first_tasks() {
+    let fates = [(Fate::Runs, "completed"), (Fate::NoImage, "paused")];
+    for (mode, (fate, state)) in MODES
+        .into_iter()
+        .flat_map(|mode| fates.map(|one| (mode, one)))
+    {
         let mut world = World::new(2);
+        world.fates.insert("web:2".into(), fate);
         let web = world.create(ServiceSpec {
             mode,
             ..with(config(), 0)
@@ -279,6 +341,6 @@ fn an_update_before_the_first_task_completes_when_the_tasks_run() {
         world.settle();
         assert_eq!(world.update_state(web), "updating");
         world.run();
-        assert_eq!(world.update_state(web), "completed");
+        assert_eq!(world.update_state(web), state);
     }
 }
