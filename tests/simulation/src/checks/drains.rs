@@ -1,6 +1,7 @@
 //! Until its deadline, a drain stops a start-first task only after its successor, and a global task only after the
 //! other tasks. No more slots move at a time than the service allows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_manager_core::change::Object;
@@ -112,14 +113,21 @@ fn check_parallelism(store: &Store, service: &Service) -> Result<(), Violation> 
         .update
         .as_ref()
         .map_or(1, |config| config.parallelism);
-    let moving = store
-        .tasks_of_service(service.id)
-        .filter(|task| {
-            task.by_move.is_some()
-                && task.desired_state <= TaskState::Running
-                && task.status.state < TaskState::Running
-        })
-        .count() as u64;
+    let moving = store.tasks_of_service(service.id).filter(|task| {
+        task.by_move.is_some()
+            && task.desired_state <= TaskState::Running
+            && task.status.state < TaskState::Running
+    });
+    // The slots that share a volume can only move together, and so count as one.
+    let unit = |task: &Arc<Task>| {
+        store
+            .ties(task)
+            .volumes
+            .first()
+            .map(|volume| volume.id)
+            .ok_or(task.id)
+    };
+    let moving = BTreeSet::from_iter(moving.map(unit)).len() as u64;
     if limit > 0 && moving > limit {
         let name = &service.spec.name;
         return Err(Violation::new(
