@@ -88,6 +88,10 @@ impl Backups {
             ..failure
         })?;
 
+        if target.password == *password && target.former_passwords.is_empty() {
+            reporter.tell("the target already has this password, so nothing has changed");
+            return Ok(());
+        }
         reporter.tell("the new password opens the backups, and the former one no longer does");
         reporter.tell(
             "older states of the cluster still need the old password: keep it for \
