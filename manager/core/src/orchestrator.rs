@@ -21,10 +21,13 @@ use crate::direction::{canaries, has_failed, is_unfinished, withholds_spec};
 use crate::draft::Draft;
 use crate::drain::is_lost;
 use crate::plan::{Due, SlotKey};
-use crate::restart::{Replacement, hand_over, is_arriving, restart};
+use crate::restart::{
+    Replacement, hand_over, has_ended_by_itself, is_arriving, restart, should_restart,
+};
 use crate::rollout::{self, moves};
 use crate::slot::{
-    Freshness, Slots, Source, is_alive, is_finished, is_runnable, is_serving, newest, tasks_in,
+    Freshness, Origin, Slots, Source, fill, is_alive, is_finished, is_placed, is_runnable,
+    is_serving, newest, tasks_in,
 };
 use crate::store::Store;
 use crate::update::Reserve;
@@ -137,6 +140,9 @@ fn tend(
     reserve: &mut Reserve,
     slot: &[Arc<Task>],
 ) {
+    if bring_back(draft, service, slot) {
+        return;
+    }
     if !moves::tend(draft, service, slot) && !withdraw(draft, service, freshness, slot) {
         return replace_ended(draft, service, freshness, reserve, slot);
     }
@@ -145,6 +151,50 @@ fn tend(
     if moves::keeps_old_task(service, &slot).is_none() {
         replace_ended(draft, service, freshness, reserve, &slot);
     }
+}
+
+/// Gives a replica its old spec again if its successor is blocked, and a restore or an eviction has stopped the old
+/// task. Returns whether it has done so.
+fn bring_back(draft: &mut Draft<'_>, service: &Arc<Service>, slot: &[Arc<Task>]) -> bool {
+    let store = &draft.store;
+    let mut runnable = slot.iter().filter(|task| is_runnable(task));
+    let (Some(task), None) = (runnable.next(), runnable.next()) else {
+        return false;
+    };
+    let is_wanted = |old: &Arc<Task>| {
+        old.spec_version < task.spec_version
+            && old.desired_state == TaskState::Shutdown
+            && !has_ended_by_itself(old)
+            && should_restart(old, draft.now)
+    };
+    // A task that lacks addresses needs those of the old one.
+    let is_blocked = task.status.state == TaskState::Pending && update::is_blocked(store, task);
+    let last = || {
+        slot.iter()
+            .filter(|old| is_placed(old))
+            .max_by_key(|old| old.meta.created_at)
+    };
+    if !is_blocked
+        || task.node_id.is_some()
+        || !store.allows(Feature::BlockedUpdates)
+        || !last().is_some_and(is_wanted)
+    {
+        return false;
+    }
+
+    let source = Source::of_empty_slots(store, service, draft.now).for_slot(store, service, slot);
+    if source != Source::Current {
+        let origin = Origin::EmptySlot(source);
+        fill(
+            draft,
+            service,
+            SlotKey::of(task),
+            slot,
+            TaskState::Running,
+            origin,
+        );
+    }
+    source != Source::Current
 }
 
 /// Stops the new tasks of a failed update in a slot that it has not reached. Returns whether there were any.

@@ -6,6 +6,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume};
 
 use super::{Condition, Health};
+use crate::slot::outgoing;
 use crate::store::Store;
 use crate::volumes::sharers::missed_by;
 use crate::volumes::slots::is_surplus;
@@ -68,6 +69,13 @@ impl<'a> DataTrouble<'a> {
 
     pub(crate) fn of_task(store: &'a Store, task: &Task) -> Option<Self> {
         let wait = wait_of(store, task)?;
+        // The old task serves with its data, so the fault lies in the update's constraints.
+        if matches!(wait.reason, Reason::Constraints)
+            && task.by_update
+            && outgoing(store, task).is_some()
+        {
+            return None;
+        }
         let Volume {
             name, node_name, ..
         } = &**wait.volume;

@@ -45,7 +45,9 @@ impl Budget {
         for state in states {
             // A held update counts only where it has stopped a task already, or is about to.
             let is_away = config.order == UpdateOrder::StopFirst || !state.is_serving();
-            let counts = is_advancing || update::is_running(service) && is_away;
+            // A node that a global service excludes never gets its new task, and waits for the other nodes.
+            let counts = (is_advancing || update::is_running(service) && is_away)
+                && state.is_included(store, service);
             match moves::stalls_at(store, state.tasks) {
                 Some(at) if at <= now => {
                     budget.stalled.insert(state.key);

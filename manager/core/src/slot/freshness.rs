@@ -79,7 +79,11 @@ impl Freshness {
             return !(TaskState::Ready..=TaskState::Complete).contains(&task.status.state);
         }
 
-        difference == Difference::PlacementOnly && !suits_node(store, task, &service.spec.task)
+        // The task of a global service has its node from the start, and waits for ever if its own spec excludes that.
+        let is_stuck =
+            task.status.state < TaskState::Assigned && !suits_node(store, task, &task.spec);
+        difference == Difference::PlacementOnly
+            && (is_stuck || !suits_node(store, task, &service.spec.task))
     }
 }
 

@@ -10,6 +10,7 @@ use shoal_proto::time::Timestamp;
 use super::failure::{counts_as_failed, deadline, first_new, probation};
 use super::losses::watched_since;
 use super::{config, is_of_update};
+use crate::constraint::all_match;
 use crate::plan::SlotKey;
 use crate::slot::{
     Eligible, Freshness, Slots, began, is_alive, is_finished, is_runnable, is_serving, newest,
@@ -76,6 +77,12 @@ impl<'a> SlotState<'a> {
     /// Returns whether the new task has neither failed nor outlived the monitoring period.
     pub(crate) const fn is_watched(&self) -> bool {
         self.is_changing() || matches!(self.phase, Phase::Monitored { .. })
+    }
+
+    /// Returns false if the constraints of a global service exclude the slot's node.
+    pub(crate) fn is_included(&self, store: &Store, service: &Service) -> bool {
+        let node = self.key.slot.node().and_then(|id| store.node(id));
+        node.is_none_or(|node| all_match(&service.spec.task.placement.constraints, node))
     }
 
     pub(crate) fn is_serving(&self) -> bool {

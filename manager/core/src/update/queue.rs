@@ -15,7 +15,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
 use super::{Phase, SlotState, config, is_advancing, is_blocked, is_of_update};
-use crate::constraint::{all_match, platform_fits};
+use crate::constraint::platform_fits;
 use crate::direction::{canaries, is_going_back};
 use crate::draft::Draft;
 use crate::drain;
@@ -43,18 +43,16 @@ pub(crate) fn queue<'s, 'a>(
 
     let missing = missing_canaries(service, states);
     let mut queue = Vec::from_iter(states.iter().filter(|state| state.phase == Phase::Outdated));
-    // A global service only leaves the nodes that it excludes. If no other node is left, their slots show the cause.
-    let placement = &service.spec.task.placement;
-    let node_of = |state: &SlotState<'_>| draft.store.node(state.key.slot.node()?);
-    let is_included = |state: &&SlotState<'_>| {
-        node_of(state).is_none_or(|node| all_match(&placement.constraints, node))
-    };
+    // A global service only leaves the nodes that it excludes. If no other node is left, one slot shows the cause.
+    let store = &draft.store;
+    let is_included = |state: &&SlotState<'_>| state.is_included(store, service);
     if queue.iter().any(is_included) || states.iter().any(SlotState::is_changing) {
         queue.retain(is_included);
+    } else {
+        queue.truncate(1);
     }
 
     // A new task with the proven spec has to get its node first, or it would give way to one that finds none.
-    let store = &draft.store;
     let is_waiting = store
         .hindered_tasks(service.id)
         .any(|task| is_blocked(store, task));
@@ -67,8 +65,9 @@ pub(crate) fn queue<'s, 'a>(
         let runnable = state.tasks.iter().filter(|task| is_runnable(task));
         let version = missing.and(runnable.map(|task| task.spec_version).max());
         // A node of another platform holds the update up, so it comes last.
-        let is_foreign =
-            node_of(state).is_some_and(|node| !platform_fits(&placement.platforms, node));
+        let node = state.key.slot.node().and_then(|id| store.node(id));
+        let platforms = &service.spec.task.placement.platforms;
+        let is_foreign = node.is_some_and(|node| !platform_fits(platforms, node));
         let stays = drain::leaving(&draft.store, state.tasks).is_none();
         (
             Reverse(version),

@@ -371,6 +371,30 @@ fn a_promotion_takes_one_moment_for_all_volumes_and_sets_the_former_data_aside()
 }
 
 #[test]
+fn other_data_gets_the_proven_spec_while_an_update_waits() {
+    let (mut site, db) = Site::protecting(copied(single("db"), 1));
+    site.add_point(2, "rows", standby_of(1));
+    site.world.update(db, |spec| {
+        let task = Arc::make_mut(&mut spec.task);
+        task.placement.constraints = vec!["node.labels.disk==sdd".into()];
+    });
+    site.run();
+    let problems = site.world.find_problems();
+    assert!(problems.iter().all(|one| !one.is_bad), "{problems:?}");
+
+    site.order(BackupRequest::Promote {
+        id: site.rows(1).id,
+        node: node(2),
+        at: Timestamp::from_seconds(1),
+    });
+    site.open_points(2);
+    site.wait(10);
+    let running = site.world.running(db);
+    let nodes = Vec::from_iter(running.iter().filter_map(|task| task.node_id));
+    assert_eq!(nodes, [node(2)], "{}", site.world.show(db));
+}
+
+#[test]
 fn under_preferred_a_lost_task_goes_on_from_its_standby() {
     let (mut site, db) = Site::protecting(copied(
         with_affinity(single("db"), VolumeAffinity::Preferred),

@@ -126,6 +126,39 @@ fn a_global_service_returns_to_its_nodes_while_its_update_waits() {
 }
 
 #[test]
+fn a_global_service_moves_by_its_constraints_alone() {
+    for is_labelled_first in [true, false] {
+        let old = |spec: &mut ServiceSpec| constrain(spec, "ssd");
+        let (mut world, web) = start(2, ServiceMode::Global, UpdateOrder::StopFirst, old);
+        world.add_node(3);
+        if is_labelled_first {
+            world.label(3, "disk", "sdd");
+        }
+        world.update(web, mistype);
+        world.run();
+        world.label(3, "disk", "sdd");
+        world.run();
+        assert_eq!(world.update_state(web), "completed", "{}", world.show(web));
+        assert_eq!(world.on_nodes(web), [(3, 1)].into());
+        assert_eq!(world.running(web).len(), 1);
+    }
+}
+
+#[test]
+fn an_evicted_task_starts_elsewhere_while_its_successor_waits() {
+    for order in ORDERS {
+        let (mut world, web) = start(1, MODES[0], order, |spec| constrain(spec, "ssd"));
+        world.update(web, mistype);
+        world.run();
+        world.add_node(2);
+        world.label(2, "disk", "ssd");
+        world.label(1, "disk", "hdd");
+        world.run();
+        assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
+    }
+}
+
+#[test]
 fn new_replicas_start_while_an_update_waits() {
     for order in ORDERS {
         let (mut world, web) = start(2, MODES[0], order, |spec| {
