@@ -207,8 +207,8 @@ fn a_bad_release_is_taken_back_on_all_nodes() -> anyhow::Result<()> {
     ))?;
     let before = containers(&machines)?;
     // The worker m2 passes its trial first, although a container exits with 0 there and runs again.
-    let queue = "shoal run -d --name queue --restart always -v /var/tmp:/work \
-        $(shoal inspect -f {{.Image}} $(shoal ps -q)) sh -c 'until busybox rm /work/enough; do sleep 0.1; done'";
+    let queue = "shoal run -d --name queue --restart always -v /var/tmp:/host \
+        $(shoal inspect -f {{.Image}} $(shoal ps -q)) sh -c 'until busybox rm /host/enough; do sleep 0.1; done'";
     machines.on("m2", &format!("{queue} && sleep 1"))?.ok()?;
     let started = || {
         machines
