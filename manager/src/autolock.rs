@@ -10,8 +10,8 @@ use std::time::Duration;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
 use shoal_kit::unlock_key::UnlockKey;
-use shoal_manager_core::change::{Change, Object};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 

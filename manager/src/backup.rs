@@ -24,7 +24,7 @@ use prost::bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
-use shoal_manager_core::images::{self, NeededImage};
+use shoal_manager_core::cluster::images::{self, NeededImage};
 use shoal_manager_core::store::{Restore, RestoreError, Store};
 use shoal_proto::codec::{self, DecodeError};
 use shoal_proto::error::{Failure, chain};

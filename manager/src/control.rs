@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_kit::reason::describe;
-use shoal_manager_core::change::ObjectKey;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
-use shoal_manager_core::{retention_floors, revision};
+use shoal_manager_core::data::retention_floors;
+use shoal_manager_core::services::revision;
+use shoal_manager_core::store::change::ObjectKey;
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};

@@ -1,4 +1,4 @@
-//! Tells nodes which images they keep, and takes their reports. See `shoal_manager_core::images`.
+//! Tells nodes which images they keep, and takes their reports. See `shoal_manager_core::cluster::images`.
 //!
 //! ## Design notes
 //! These messages have calls of their own beside the session, so they never delay a heartbeat or a task.
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use shoal_manager_core::images::{self, plan::plan, report};
+use shoal_manager_core::cluster::images::{self, plan::plan, report};
 use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::control::ControlRequest;

@@ -1,7 +1,7 @@
 //! Tells the leader's log of the changes in the store that an operator looks for after a bad hour.
 
 use shoal_manager_core::control::Outage;
-use shoal_manager_core::incident::{Incident, incidents};
+use shoal_manager_core::report::incident::{Incident, incidents};
 use shoal_manager_core::store::{Event, Store};
 use shoal_proto::object::Node;
 use shoal_proto::time::Timestamp;
@@ -73,7 +73,7 @@ fn log_incident(incident: &Incident<'_>, store: &Store) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::{Change, Object};
+    use shoal_manager_core::store::change::{Change, Object};
     use shoal_proto::id::NodeId;
     use shoal_proto::object::NodeState;
     use shoal_proto::time::Timestamp;

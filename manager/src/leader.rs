@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
-use shoal_manager_core::change::Change;
-use shoal_manager_core::plan::Plan;
 use shoal_manager_core::reconcile::Planner;
+use shoal_manager_core::services::timeline::corrections;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::timeline::corrections;
+use shoal_manager_core::store::change::Change;
+use shoal_manager_core::store::plan::Plan;
 use shoal_proto::time::Timestamp;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_manager_core::lost_nodes::LostNodes;
+use shoal_manager_core::cluster::lost_nodes::LostNodes;
 use shoal_proto::control::ControlRequest;
 use tokio::time::Instant;
 

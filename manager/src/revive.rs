@@ -4,7 +4,7 @@
 //! ## Design notes
 //! A raft group cannot change its members without a majority. So the survivor gets a new group, with
 //! itself as the only member and a new raft id. The new group begins with a snapshot of the old state,
-//! to which `shoal_manager_core::recovery` adds a few changes.
+//! to which `shoal_manager_core::cluster::recovery` adds a few changes.
 //!
 //! The new group is written to a directory beside the old one, and then both change their names in one
 //! step. A crash therefore leaves either the old group or the new one. The old files are kept, because
@@ -33,7 +33,7 @@ use openraft::{EntryPayload, Membership, RaftLogReader};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use shoal_kit::backoff::Backoff;
-use shoal_manager_core::recovery::{self, Survivor};
+use shoal_manager_core::cluster::recovery::{self, Survivor};
 use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::error::{ErrorKind, Failure, chain};

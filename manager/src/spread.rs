@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use shoal_manager_core::images::may_load;
+use shoal_manager_core::cluster::images::may_load;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeState;
 use shoal_proto::wire::{

@@ -1,4 +1,4 @@
-//! Gathers the facts from which `shoal_manager_core::tags` decides what a tag means.
+//! Gathers the facts from which `shoal_manager_core::cluster::tags` decides what a tag means.
 //!
 //! ## Design notes
 //! - The manager on which the tag was given last decides, so the answer is the same through every manager.
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use shoal_manager_core::tags::{
+use shoal_manager_core::cluster::tags::{
     Deployed, Facts, Question, Resolution, TagSearch, decide, exchanges_images,
 };
 use shoal_proto::control::ControlRequest;

@@ -9,9 +9,34 @@ use std::path::Path;
 /// Top-level modules, each with the modules that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
+/// From the lowest to the highest.
+const LAYERS_OF_THE_CORE: [&str; 12] = [
+    "store",
+    "cluster",
+    "network",
+    "volumes",
+    "slot",
+    "scheduler",
+    "services",
+    "data",
+    "report",
+    "dispatch",
+    "reconcile",
+    "control",
+];
+
 #[test]
-fn modules_of_the_manager_core_form_no_cycle() {
-    assert_no_cycle("manager/core/src", "reconcile", &[]);
+fn each_layer_of_the_manager_core_imports_only_lower_ones() {
+    let graph = read_graph(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../manager/core/src"));
+    assert!(graph["reconcile"].contains("scheduler"), "{graph:#?}");
+    assert_eq!(graph.len(), LAYERS_OF_THE_CORE.len(), "{:?}", graph.keys());
+
+    for (height, layer) in LAYERS_OF_THE_CORE.into_iter().enumerate() {
+        for used in &graph[layer] {
+            let lower = &LAYERS_OF_THE_CORE[..height];
+            assert!(lower.contains(&used.as_str()), "{layer} imports {used}");
+        }
+    }
 }
 
 /// Three types are exempt. `Services` and `Job` hold the state of the modules that receive them as

@@ -1,6 +1,6 @@
 //! The leader's loop for the certificates of routes, and the state of own certificates.
 //!
-//! [`shoal_manager_core::certificates`] decides what is due, and [`shoal_acme`] knows the steps. A job may be dropped
+//! [`shoal_manager_core::network::certificates`] decides what is due, and [`shoal_acme`] knows the steps. A job may be dropped
 //! at any point, as when its leader dies: the next one goes on from the store.
 
 mod order;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures::future::select_all;
 use shoal_acme::inspect;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::certificates::{self, Job, State, Status, due};
-use shoal_manager_core::routes::presented;
+use shoal_manager_core::network::certificates::{self, Job, State, Status, due};
+use shoal_manager_core::network::routes::presented;
 use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
 use shoal_proto::time::Timestamp;

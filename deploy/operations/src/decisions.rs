@@ -6,7 +6,9 @@ use std::sync::Arc;
 use shoal_engine::model::Stats;
 use shoal_engine::usage::Usage;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::decisions::{Answers, Observer, PERIOD, ProcessorTime, Questions};
+use shoal_manager_core::services::decisions::{
+    Answers, Observer, PERIOD, ProcessorTime, Questions,
+};
 use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
 use shoal_proto::id::{NodeId, TaskId};

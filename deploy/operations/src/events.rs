@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use shoal_engine::Engine;
 use shoal_manager::{ManagerHandle, Watched};
-use shoal_manager_core::change::Object;
-use shoal_manager_core::incident::{Fact, Incident, incidents};
+use shoal_manager_core::report::incident::{Fact, Incident, incidents};
+use shoal_manager_core::store::change::Object;
 use shoal_node::control::NodeControl;
 use shoal_proto::autoscale::Step;
 use shoal_proto::object::{Node, Service, Task, Volume};

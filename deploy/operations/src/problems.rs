@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager::{ManagerHandle, MemberStatus};
-use shoal_manager_core::health::ManagerFault;
-use shoal_manager_core::problems::{self, Outside, ledger};
+use shoal_manager_core::report::health::ManagerFault;
+use shoal_manager_core::report::problems::{self, Outside, ledger};
 use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
 use shoal_proto::control::ControlRequest;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::routes::serves;
+use shoal_manager_core::network::routes::serves;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};

@@ -4,7 +4,7 @@ mod answers;
 mod lookup;
 
 use shoal_engine::image::reference::Reference;
-use shoal_manager_core::tags::TagName;
+use shoal_manager_core::cluster::tags::TagName;
 
 pub use answers::{Answer, Answers};
 pub(crate) use lookup::REGISTRY_TIMEOUT;

@@ -4,7 +4,7 @@ pub mod drain;
 mod measure;
 
 use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeStandby, VolumeState};
-use shoal_manager_core::backups::backed_up_at;
+use shoal_manager_core::data::backups::backed_up_at;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
 use shoal_proto::object::{MovePhase, Service, StandbyCopy, Usage, Volume};

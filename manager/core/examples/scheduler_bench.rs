@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use shoal_manager_core::change::{Change, NewTask};
 use shoal_manager_core::control::{Context, plan_request};
 use shoal_manager_core::dispatch::Hub;
 use shoal_manager_core::reconcile::{Dirty, plan_all};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::{Change, NewTask};
 use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::{ClusterId, NetworkId, NodeId, SequentialIds, ServiceId, TaskId};
 use shoal_proto::object::{

@@ -41,10 +41,10 @@ pub use steering::check_rollouts;
 pub use token::use_token;
 
 pub use self::outage::Outage;
-use crate::change::Change;
-use crate::mover;
-use crate::problems::{ledger, receivers};
+use crate::data::mover;
+use crate::report::problems::{ledger, receivers};
 use crate::store::Store;
+use crate::store::change::Change;
 use crate::volumes::{self, decide};
 use version::check_version;
 

@@ -37,7 +37,7 @@ use shoal_proto::object::Task;
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
-use crate::encryption;
+use crate::network::encryption;
 use crate::store::{Event, Store};
 
 pub use crate::dispatch::message::Message;
@@ -556,7 +556,7 @@ fn population(
     // the family of the underlay.
     let own_facts = |store: &Store| {
         let node = store.node(node)?;
-        let has_ipv6 = crate::hosts::data_address(node).is_some_and(|addr| addr.is_ipv6());
+        let has_ipv6 = crate::network::hosts::data_address(node).is_some_and(|addr| addr.is_ipv6());
         Some((node.ingress_address, has_ipv6))
     };
     if own_facts(old) != own_facts(new) {

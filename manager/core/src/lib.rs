@@ -7,7 +7,7 @@
 //!
 //! A request goes through these steps:
 //!
-//! 1. [`control::plan_request`] turns the request into a list of [`change::Change`]s.
+//! 1. [`control::plan_request`] turns the request into a list of [`store::change::Change`]s.
 //! 2. The manager commits the changes through raft, and [`store::Store::apply`] applies them on
 //!    every manager.
 //! 3. On the leader, [`reconcile::Planner`] plans the changes that follow from the request: new
@@ -15,59 +15,26 @@
 //! 4. [`dispatch::Hub`] computes the messages that tell each node which tasks to run and what these
 //!    tasks need.
 //!
-//! The top-level modules import each other in one direction only; `tests/src/modules.rs` checks this.
+//! ## Layers
+//! Each module imports only those before it; `tests/src/modules.rs` checks this. The head file of a folder lists its
+//! exports.
+//!
+//! [`store`], [`cluster`], [`network`], [`volumes`], [`slot`], `scheduler`, [`services`], [`data`], [`report`],
+//! [`dispatch`], [`reconcile`], [`control`]
 
-mod allocator;
-pub mod autolock;
-pub mod backups;
-mod calendar;
-pub mod certificates;
-pub mod change;
-pub mod constraint;
+pub mod cluster;
 pub mod control;
-pub mod decisions;
-pub mod diagnosis;
-mod direction;
+pub mod data;
 pub mod dispatch;
-mod draft;
-pub mod drain;
-pub mod encryption;
-mod enforcer;
-pub mod health;
-pub mod hosts;
-pub mod images;
-pub mod incident;
-pub mod job;
-mod lifted;
-pub mod lost_nodes;
-pub mod mover;
-mod orchestrator;
-pub mod plan;
-pub mod privileges;
-pub mod problems;
-mod reaper;
-mod reclaim;
+pub mod network;
 pub mod reconcile;
-pub mod recovery;
-mod restart;
-pub mod retention_floors;
-pub mod revision;
-mod rollout;
-pub mod routes;
+pub mod report;
 #[cfg(test)]
 mod scenario;
 mod scheduler;
-mod slot;
-pub mod stack;
-mod standby;
+pub mod services;
+pub mod slot;
 pub mod store;
-pub mod tags;
 #[cfg(test)]
 mod testing;
-pub mod timeline;
-mod update;
-pub mod validate;
 pub mod volumes;
-
-pub use allocator::Shortage;
-pub use slot::is_up_to_date;

@@ -24,15 +24,23 @@ use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId, StackId};
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::time::Timestamp;
 
-use crate::draft::Draft;
-use crate::plan::{Due, Plan, SlotKey};
-use crate::rollout::rebalance;
+use crate::data::mover;
+use crate::network::allocator;
+use crate::scheduler;
+use crate::scheduler::reclaim;
+use crate::services::job;
+use crate::services::orchestrator;
+use crate::services::rollout::rebalance;
+use crate::services::stack;
+use crate::services::update;
 use crate::slot::Freshness;
+use crate::slot::drain;
+use crate::slot::enforcer;
+use crate::slot::reaper;
+use crate::slot::returning;
 use crate::store::Store;
-use crate::{
-    allocator, drain, enforcer, job, mover, orchestrator, reaper, reclaim, scheduler, stack,
-    standby, update,
-};
+use crate::store::draft::Draft;
+use crate::store::plan::{Due, Plan, SlotKey};
 
 /// The objects that a pass of the planners has to check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -88,7 +96,7 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
 
     for node in &dirty.nodes {
         enforcer::orphan(&mut draft, *node);
-        standby::review(&mut draft, *node);
+        returning::review(&mut draft, *node);
     }
 
     if !dirty.nodes.is_empty() {

@@ -32,6 +32,7 @@ mod moving;
 mod named;
 mod node;
 mod pressure;
+pub(crate) mod reclaim;
 mod target;
 mod tree;
 
@@ -46,12 +47,12 @@ use shoal_proto::spec::{UpdateOrder, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::change::TaskPatch;
-use crate::direction::order;
-use crate::draft::Draft;
-use crate::plan::Due;
+use crate::slot::direction::order;
 use crate::slot::{holds_host_port, is_serving, is_successor, outgoing, predecessor};
 use crate::store::Store;
+use crate::store::change::TaskPatch;
+use crate::store::draft::Draft;
+use crate::store::plan::Due;
 use crate::volumes::awaited_restore;
 pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
@@ -107,7 +108,7 @@ fn needs_of(store: &Store, task: &Task) -> Needs {
     let networks = task.networks.iter().map(|one| one.network);
     let is_encrypted = networks
         .clone()
-        .any(|id| crate::encryption::tunnel_of(store, id).is_some());
+        .any(|id| crate::network::encryption::tunnel_of(store, id).is_some());
     let service = store.service(task.service_id);
     let is_routed = service.is_some_and(|service| !service.spec.routes.is_empty());
     let features = networks
@@ -153,7 +154,7 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
-    let refusal = crate::privileges::check_task(&first.spec, &draft.store)
+    let refusal = crate::cluster::privileges::check_task(&first.spec, &draft.store)
         .err()
         .map(|failure| failure.message);
     let refusal = refusal.or_else(|| awaited_restore(&draft.store, first));

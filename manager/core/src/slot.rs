@@ -1,8 +1,14 @@
 //! Slots: the tasks in each slot of a service, and the creation of new ones.
 
+pub(crate) mod direction;
+pub mod drain;
 mod eligible;
+pub(crate) mod enforcer;
 mod freshness;
 mod origin;
+pub(crate) mod reaper;
+pub(crate) mod restart;
+pub(crate) mod returning;
 mod slots;
 mod source;
 mod steadiness;
@@ -14,15 +20,15 @@ use shoal_proto::spec::PortConfig;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::allocator;
-use crate::change::NewTask;
-use crate::direction::makes_first_tasks;
-use crate::draft::Draft;
-use crate::plan::SlotKey;
-use crate::restart::{in_the_way, should_restart};
+use self::direction::makes_first_tasks;
+use self::restart::{in_the_way, should_restart};
+use crate::network::allocator;
+use crate::store::change::NewTask;
+use crate::store::draft::Draft;
+use crate::store::plan::SlotKey;
 use crate::store::{Store, host_ports};
 
-pub(crate) use crate::change::Source;
+pub(crate) use crate::store::change::Source;
 pub(crate) use eligible::{Eligible, runs_somewhere};
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;

@@ -16,9 +16,13 @@ mod address;
 mod apply;
 mod availability;
 mod backups;
+pub(crate) mod calendar;
+pub mod change;
+pub mod constraint;
 mod counts;
 mod difference;
 mod digest;
+pub(crate) mod draft;
 mod former_homes;
 mod homes;
 mod images;
@@ -26,6 +30,7 @@ mod index;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
+pub mod plan;
 mod problems;
 mod routes;
 mod snapshot;
@@ -59,6 +64,7 @@ use shoal_proto::stack::Stack;
 
 pub use address::AddressSpace;
 pub use apply::Applied;
+pub use backups::no_target;
 pub use homes::Home;
 pub(crate) use homes::shares_volume;
 pub use index::{NodeUsage, PlacementCount};
@@ -72,7 +78,7 @@ pub(crate) use volumes::{attracts, handed_over, nodes_of};
 #[cfg(test)]
 pub(crate) use tests::check_indexes;
 
-use crate::change::{Object, ObjectKey};
+use self::change::{Object, ObjectKey};
 use former_homes::FormerHomes;
 use index::Index;
 use log::ChangeLog;

@@ -25,10 +25,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 pub(crate) use self::volumes::{Disks, Link};
-use crate::change::Change;
 use crate::control::{Context, initial_networks, plan_request};
-use crate::problems::{self, Outside};
 use crate::reconcile::{Dirty, Planner, plan_all};
+use crate::report::problems::{self, Outside};
+use crate::store::change::Change;
 use crate::store::newer::LEVEL;
 use crate::store::{Restore, Store};
 

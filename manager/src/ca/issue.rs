@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::identity::LastCertificate;
-use shoal_manager_core::change::{Change, Expect, NodePatch};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::{Change, Expect, NodePatch};
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::Issuer;
-use shoal_manager_core::change::Change;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::error::chain;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, Node, RootCa};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::bytes::Bytes;
-use shoal_manager_core::change::Object;
 use shoal_manager_core::dispatch::{Hub, Message as Assignments};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Object;
 use shoal_proto::codec;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;

@@ -159,7 +159,7 @@ pub(crate) async fn run(inner: Arc<Inner>, term: u64) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::{ManagerMember, NodeStatus};
     use shoal_proto::time::Timestamp;
 

@@ -121,7 +121,7 @@ pub(crate) fn plan(group: &Group, store: &Store) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::Node;
     use shoal_proto::spec::NodeSpec;
 

@@ -23,7 +23,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 use shoal_kit::blocking;
-use shoal_manager_core::change::{Change, Object};
+use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};

@@ -186,7 +186,7 @@ impl StateCell {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::{ApplyError, Change};
+    use shoal_manager_core::store::change::{ApplyError, Change};
     use shoal_proto::id::SecretId;
     use shoal_proto::object::Secret;
     use shoal_proto::spec::SecretSpec;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use shoal_manager_core::change::{ApplyError, Change, ObjectKey};
+use shoal_manager_core::store::change::{ApplyError, Change, ObjectKey};
 use shoal_proto::codec;
 use shoal_proto::id::NodeId;
 use shoal_proto::sparse::SerializeSparse;

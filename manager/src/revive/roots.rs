@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_kit::identity::NodeIdentity;
-use shoal_manager_core::change::{Change, Object};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::error::Failure;
 
 use crate::ca::root_of;

@@ -259,7 +259,7 @@ async fn all_killed_at_once_come_back_as_they_were() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_sees_every_change_in_order_and_resumes() {
     use shoal_manager::Watched;
-    use shoal_manager_core::change::Object;
+    use shoal_manager_core::store::change::Object;
 
     let cluster = Cluster::new(3).await;
     let follower = cluster.members[cluster.follower().await].handle();

@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_manager_core::change::ObjectKey;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::ObjectKey;
 use shoal_proto::id::ConfigId;
 use shoal_proto::object::Config;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::Method;
-use shoal_manager_core::change::Change;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::Task;
 use shoal_proto::spec::{Mount, TaskSpec};

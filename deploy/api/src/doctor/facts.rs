@@ -9,11 +9,12 @@ use shoal_doctor::cluster::{
 };
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
-use shoal_manager_core::certificates::State;
-use shoal_manager_core::health::{BackupFault, BackupTrouble, DataFault, DataTrouble};
-use shoal_manager_core::routes::{Issuer, issuer};
+use shoal_manager_core::network::certificates::State;
+use shoal_manager_core::network::encryption;
+use shoal_manager_core::network::routes::{Issuer, issuer};
+use shoal_manager_core::report::health::{BackupFault, BackupTrouble, DataFault, DataTrouble};
 use shoal_manager_core::store::Store;
-use shoal_manager_core::{constraint, encryption};
+use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
 use shoal_proto::object;
@@ -197,13 +198,14 @@ impl View {
             name: network.spec.name.clone(),
             is_encrypted: encryption::is_encrypted(&self.store, network),
             nodes,
-            shortage: shoal_manager_core::Shortage::of(&self.store, network).map(|found| {
-                let detail = format!(
-                    "{} of {} are in use, and {}",
-                    found.used, found.usable, found.reason
-                );
-                (detail, found.command)
-            }),
+            shortage: shoal_manager_core::network::allocator::Shortage::of(&self.store, network)
+                .map(|found| {
+                    let detail = format!(
+                        "{} of {} are in use, and {}",
+                        found.used, found.usable, found.reason
+                    );
+                    (detail, found.command)
+                }),
         }
     }
 

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use shoal_manager::backup::{Backup, Passphrase};
-use shoal_manager_core::images::{self, NeededImage};
+use shoal_manager_core::cluster::images::{self, NeededImage};
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_proto::error::Failure;
 

@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt};
 use http::StatusCode;
 use serde::Serialize;
 use shoal_api_types::{BackupAccess, NewBackupPassword, NewBackupTarget};
-use shoal_manager_core::backups::Subject;
+use shoal_manager_core::data::backups::Subject;
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_operations::backups::{self, Backups, Reporter, Selection};
 use shoal_proto::backup::{BackupRequest, Chore};

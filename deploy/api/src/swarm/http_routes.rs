@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::certificates::Status;
-use shoal_manager_core::health::TaskCounts;
+use shoal_manager_core::network::certificates::Status;
+use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
 use shoal_proto::certificate::CertificateRequest;
@@ -140,7 +140,7 @@ pub(crate) async fn retry(context: Arc<Context>, request: Request) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::route::parse_routes;
 
     use super::*;

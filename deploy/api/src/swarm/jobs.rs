@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::health::JobTrouble;
+use shoal_manager_core::report::health::JobTrouble;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::job::RunState;

@@ -234,7 +234,7 @@ mod tests {
             container_id,
             ..Default::default()
         });
-        let change = shoal_manager_core::change::Change::update(Arc::new(task));
+        let change = shoal_manager_core::store::change::Change::update(Arc::new(task));
         store
             .apply(2, Timestamp::from_seconds(2), &[change])
             .expect("fits");

@@ -9,10 +9,10 @@ use shoal_engine::model::network::{
     Ipam, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
 };
 use shoal_engine::network::ignored_options;
-use shoal_manager_core::encryption::is_encrypted;
-use shoal_manager_core::hosts::{hidden_network, overlap_warning};
+use shoal_manager_core::network::encryption::is_encrypted;
+use shoal_manager_core::network::hosts::{hidden_network, overlap_warning};
+use shoal_manager_core::services::validate::awaits_removal;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::validate::awaits_removal;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_manager_core::problems::receivers;
+use shoal_manager_core::report::problems::receivers;
 use shoal_manager_core::store::Store;
 use shoal_operations::problems::{self, delivery};
 use shoal_proto::backup::Hidden;

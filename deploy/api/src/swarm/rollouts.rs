@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use shoal_manager_core::control::check_rollouts;
-use shoal_manager_core::drain::{Step, awaited_volumes, progress};
-use shoal_manager_core::revision;
+use shoal_manager_core::services::revision;
+use shoal_manager_core::slot::drain::{Step, awaited_volumes, progress};
 use shoal_operations::rights::ownership::stack_of;
 use shoal_operations::volumes::drain::is_stuck;
 use shoal_operations::volumes::{Measurements, Sizes};

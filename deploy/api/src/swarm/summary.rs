@@ -4,7 +4,7 @@ pub(crate) mod tasks;
 
 use std::sync::Arc;
 
-use shoal_manager_core::health::{Health, ManagerFault, NodeHealth, ServiceHealth};
+use shoal_manager_core::report::health::{Health, ManagerFault, NodeHealth, ServiceHealth};
 use shoal_manager_core::store::Store;
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, UpdateStatus};
@@ -111,7 +111,7 @@ fn update(status: &UpdateStatus) -> model::UpdateSummary {
 mod tests {
     use std::time::Duration;
 
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::id::TaskId;
     use shoal_proto::object::Task;
     use shoal_proto::task_state::TaskState;

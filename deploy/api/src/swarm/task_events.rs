@@ -13,7 +13,7 @@ use futures::stream::{self, Stream, StreamExt};
 use shoal_engine::events::{self, Delivery, EventStream};
 use shoal_engine::model::{Event, Filters};
 use shoal_manager::{ManagerHandle, Watched};
-use shoal_manager_core::incident::{Incident, incidents};
+use shoal_manager_core::report::incident::{Incident, incidents};
 use shoal_manager_core::store::{Event as Change, Store};
 use shoal_operations::events::LOOK_FOR_MANAGER;
 use shoal_proto::object::Task;
@@ -132,7 +132,7 @@ fn attributes(store: &Store, task: &Task) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Object;
+    use shoal_manager_core::store::change::Object;
     use shoal_proto::task_state::TaskState;
 
     use super::*;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_engine::model::Filters;
-use shoal_manager_core::constraint::all_match;
-use shoal_manager_core::is_up_to_date;
+use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeState, Task, TaskStatus};
 use shoal_proto::spec::{Availability, VolumeAffinity};
@@ -237,7 +237,7 @@ impl<'a> Wanted<'a> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::{Node, Service, UpdateStatus};
     use shoal_proto::spec::RegistryAuth;
     use shoal_proto::spec::ServiceMode;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::change::Change;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{
     Network, NetworkAllocation, NetworkAttachment, Node, NodeDescription, Secret, Service, Task,

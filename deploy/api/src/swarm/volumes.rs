@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::maybe_done;
 use http::StatusCode;
-use shoal_manager_core::mover::group_of;
+use shoal_manager_core::data::mover::group_of;
 use shoal_operations::backups::{Wish, promotion};
 use shoal_operations::volumes::{Measurements, Sizes, drain};
 use shoal_proto::backup::BackupRequest;

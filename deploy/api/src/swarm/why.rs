@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
-use shoal_manager_core::certificates::{self, State};
-use shoal_manager_core::diagnosis::{Diagnosis, Exclusion, Finding, Kind};
+use shoal_manager_core::network::certificates::{self, State};
+use shoal_manager_core::report::diagnosis::{Diagnosis, Exclusion, Finding, Kind};
 use shoal_manager_core::store::Store;
 use shoal_operations::remote;
 use shoal_proto::error::Failure;

@@ -1,4 +1,4 @@
-// Shows and sorts the health that the managers report (manager/core/src/health.rs).
+// Shows and sorts the health that the managers report (manager/core/src/report/health.rs).
 
 /** @import { Node, Service, Stack, Summary, Volume } from "../api/types" */
 import { capitalized, compareNames } from "./format.js";

@@ -16,7 +16,7 @@ use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
-use shoal_manager_core::tags::is_denied;
+use shoal_manager_core::cluster::tags::is_denied;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;

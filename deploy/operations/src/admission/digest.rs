@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::tags::{Deployed, Question, source_in};
+use shoal_manager_core::cluster::tags::{Deployed, Question, source_in};
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::image::{DigestSource, ImageDescriptor};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use shoal_engine::model::Volume;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::constraint::all_match;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;

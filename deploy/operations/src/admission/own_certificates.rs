@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_acme::{Flaw, inspect, missing_issuer};
-use shoal_manager_core::routes::secret_named;
+use shoal_manager_core::network::routes::secret_named;
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::control::ControlRequest;
@@ -110,7 +110,7 @@ mod tests {
     use std::time::Duration;
 
     use shoal_acme::local;
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::id::SecretId;
     use shoal_proto::object::{Secret, Service};
     use shoal_proto::route::parse_routes;

@@ -13,7 +13,7 @@
 use shoal_api_types::NewBackupPassword;
 use shoal_backup::{Order, Restore};
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::backups::{Data, Subject, check_confirmed};
+use shoal_manager_core::data::backups::{Data, Subject, check_confirmed};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::{BackupRequest, Hidden, PasswordStep, Target};
 use shoal_proto::error::Failure;

@@ -10,7 +10,7 @@ use shoal_engine::volume::Description;
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::Passphrase;
-use shoal_manager_core::backups::{self, Data, Subject, retention};
+use shoal_manager_core::data::backups::{self, Data, Subject, retention};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::{BackupRequest, Chore, RunNote};
 use shoal_proto::error::Failure;

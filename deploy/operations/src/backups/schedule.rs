@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::backups::{Data, Subject, due, review};
+use shoal_manager_core::data::backups::{Data, Subject, due, review};
 use shoal_proto::backup::{BackupRequest, Chore};
 use shoal_proto::level::Feature;
 use tokio_util::task::AbortOnDropHandle;

@@ -10,8 +10,8 @@ use shoal_backup::{
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
-use shoal_manager_core::backups::restore::awaited;
-use shoal_manager_core::backups::retention::Snapshot;
+use shoal_manager_core::data::backups::restore::awaited;
+use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
 use shoal_node::control::RestoreRequest;
 use shoal_proto::backup::{BackupRequest, DEFAULT_IMAGE, Hidden, Location, PasswordStep};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_acme::{Error, Loss, Server, Session, self_check};
-use shoal_manager_core::certificates::{account, record};
+use shoal_manager_core::network::certificates::{account, record};
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{Account, AcmeSpec, Certificate, RouteKeys, Setback};
 use shoal_proto::error::Failure;

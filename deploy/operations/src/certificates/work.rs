@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_acme::{Facts, local};
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::certificates::{Job, record};
+use shoal_manager_core::network::certificates::{Job, record};
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{Certificate, CertificateRequest, Issued, KeyPair, RouteKeys};
 use shoal_proto::control::ControlRequest;

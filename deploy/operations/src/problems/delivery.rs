@@ -9,7 +9,7 @@ use http::header::RETRY_AFTER;
 use reqwest::Url;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::problems::receivers::is_due;
+use shoal_manager_core::report::problems::receivers::is_due;
 use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
 use shoal_proto::control::ControlRequest;

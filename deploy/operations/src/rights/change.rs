@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 
 use shoal_engine::image::reference::Reference;
 use shoal_kit::clock::{Clock, SystemClock};
-use shoal_manager_core::backups::retention::Snapshot;
+use shoal_manager_core::data::backups::retention::Snapshot;
+use shoal_manager_core::data::mover;
+use shoal_manager_core::services::revision;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
-use shoal_manager_core::{mover, revision};
 use shoal_proto::backup::BackupRequest;
 use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::{ControlRequest, StackRequest};

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::change::Change;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use shoal_proto::object::{
     Cluster, Config, Network, Secret, Service, Task, Usage, User, UserRole, UserSpec, Volume,

@@ -4,7 +4,7 @@ use shoal_api_types::SignatureStored;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::Credentials;
-use shoal_manager_core::tags::is_denied;
+use shoal_manager_core::cluster::tags::is_denied;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_signature::Signature;

@@ -4,7 +4,7 @@ use shoal_engine::Engine;
 use shoal_engine::image::Digest;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::Credentials;
-use shoal_manager_core::tags::Question;
+use shoal_manager_core::cluster::tags::Question;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 

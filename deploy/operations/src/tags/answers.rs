@@ -7,7 +7,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_manager_core::tags::{Question, Resolution, TagName};
+use shoal_manager_core::cluster::tags::{Question, Resolution, TagName};
 use shoal_proto::time::Timestamp;
 
 /// Time after which a digest in a request counts as the user's own choice.

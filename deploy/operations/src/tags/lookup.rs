@@ -8,7 +8,9 @@ use std::time::Duration;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::{Credentials, Distribution};
-use shoal_manager_core::tags::{Question, Resolution, TagSearch, exchanges_images, is_denied};
+use shoal_manager_core::cluster::tags::{
+    Question, Resolution, TagSearch, exchanges_images, is_denied,
+};
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::image::{ImageDescriptor, ImagePlatform};

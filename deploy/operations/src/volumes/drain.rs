@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_api_types::DrainedVolume;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::drain::Step;
-use shoal_manager_core::mover::{Outlook, drain_outlook};
+use shoal_manager_core::data::mover::{Outlook, drain_outlook};
+use shoal_manager_core::slot::drain::Step;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{State, state};
 use shoal_proto::id::NodeId;
@@ -68,7 +68,7 @@ fn is_lasting(failure: &MoveFailure) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::Node;
     use shoal_proto::time::Timestamp;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_manager_core::health::{BackupFault, BackupTrouble};
+use shoal_manager_core::report::health::{BackupFault, BackupTrouble};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::Chore;
 

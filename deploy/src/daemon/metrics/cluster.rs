@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_manager::MemberStatus;
-use shoal_manager_core::health::{JobFault, JobTrouble, TaskCounts};
+use shoal_manager_core::report::health::{JobFault, JobTrouble, TaskCounts};
 use shoal_manager_core::store::{NodeUsage, Store};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, NodeDescription, Service, Slot};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_manager::{ManagerHandle, Watched};
-use shoal_manager_core::incident::{Incident, RestartReason, incidents};
+use shoal_manager_core::report::incident::{Incident, RestartReason, incidents};
 use shoal_node::Node;
 use shoal_proto::id::ServiceId;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_manager_core::routes::{Issuer, issuer};
+use shoal_manager_core::network::routes::{Issuer, issuer};
 use shoal_manager_core::store::Store;
 use shoal_operations::certificates;
 use shoal_operations::requests::Counters;

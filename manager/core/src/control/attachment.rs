@@ -21,9 +21,9 @@ use shoal_proto::object::{Attachment, Network};
 use shoal_proto::subnets::Subnets;
 
 use super::{Planned, Reply, one};
-use crate::allocator::{free_address, grown, list_subnets};
-use crate::change::{Change, ObjectKey};
+use crate::network::allocator::{free_address, grown, list_subnets};
 use crate::store::Store;
+use crate::store::change::{Change, ObjectKey};
 
 pub(super) fn attach(
     store: &Store,
@@ -40,7 +40,7 @@ pub(super) fn attach(
     if network
         .needed_feature()
         .is_some_and(|feature| !host.supports(feature))
-        || !crate::encryption::admits(store, network.id, host)
+        || !crate::network::encryption::admits(store, network.id, host)
     {
         return Err(Failure::conflict(format!(
             "network {} needs a newer release of Shoal on node {}: upgrade the node",

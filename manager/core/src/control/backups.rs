@@ -7,10 +7,10 @@ use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 
 use super::name_conflict;
-use crate::backups::{self, records};
-use crate::change::Change;
-use crate::store::Store;
-use crate::validate;
+use crate::data::backups::{self, records};
+use crate::services::validate;
+use crate::store::change::Change;
+use crate::store::{Store, no_target};
 use crate::volumes::points;
 
 pub(super) fn plan(
@@ -91,7 +91,7 @@ fn note_password(
     step: PasswordStep,
 ) -> Result<Vec<Change>, Failure> {
     let stored = store.backup_target(name);
-    let mut target = stored.ok_or_else(|| backups::no_target(name))?.clone();
+    let mut target = stored.ok_or_else(|| no_target(name))?.clone();
     if target.password == *password {
         return Ok(Vec::new());
     }
@@ -109,7 +109,7 @@ fn note_password(
 /// Services may keep the name, so that a target can get new keys or another place. Their backups fail meanwhile.
 fn remove_target(store: &Store, name: &str) -> Result<Vec<Change>, Failure> {
     if store.backup_targets().all(|(known, _)| known != name) {
-        return Err(backups::no_target(name));
+        return Err(no_target(name));
     }
     Ok(change_cluster(store, |cluster| {
         cluster.backup_targets.remove(name);

@@ -8,9 +8,9 @@ use shoal_proto::object::Cluster;
 use shoal_proto::route::parse_host;
 use shoal_proto::time::Timestamp;
 
-use crate::certificates::{is_obsolete, retry};
-use crate::change::{Change, ObjectKey};
+use crate::network::certificates::{is_obsolete, retry};
 use crate::store::Store;
+use crate::store::change::{Change, ObjectKey};
 
 pub(super) fn plan(
     store: &Store,

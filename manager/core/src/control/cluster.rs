@@ -8,10 +8,10 @@ use shoal_proto::time::Timestamp;
 
 use super::root::aim_at;
 use super::{Planned, Reply, check_version, one};
-use crate::autolock;
-use crate::change::Change;
+use crate::cluster::autolock;
+use crate::services::validate;
 use crate::store::Store;
-use crate::validate;
+use crate::store::change::Change;
 
 pub(super) fn update(
     store: &Store,
@@ -35,8 +35,8 @@ pub(super) fn update(
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
     validate::cluster_level(spec, store)?;
-    crate::privileges::check_cluster(spec, store)?;
-    crate::encryption::check_cluster(spec.encryption, store)?;
+    crate::cluster::privileges::check_cluster(spec, store)?;
+    crate::network::encryption::check_cluster(spec.encryption, store)?;
     let mut updated = Cluster::clone(cluster);
     updated.spec = (**spec).clone();
     updated.longest_cert_expiry = cluster

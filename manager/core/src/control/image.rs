@@ -5,9 +5,9 @@ use shoal_proto::id::NodeId;
 use shoal_proto::image::{ImageReport, Tag};
 
 use super::{Planned, Reply, one};
-use crate::change::Change;
-use crate::images::{self, report};
+use crate::cluster::images::{self, report};
 use crate::store::Store;
+use crate::store::change::Change;
 
 /// A late request may replace a newer tag. It also brings back the older stamps, so the next search repairs the tag.
 pub(super) fn store_tag(store: &Store, tag: &Tag) -> Result<Planned, Failure> {

@@ -18,10 +18,10 @@ use shoal_proto::time::Timestamp;
 
 use super::Planned;
 use super::service::new_service;
-use crate::change::{Change, NewTask};
-use crate::job;
-use crate::restart::should_restart;
+use crate::services::job;
+use crate::slot::restart::should_restart;
 use crate::store::Store;
+use crate::store::change::{Change, NewTask};
 
 pub(super) fn service(
     store: &Store,

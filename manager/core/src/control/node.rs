@@ -11,10 +11,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Context, Planned, Reply, check_version, cluster, one};
-use crate::change::{Change, Expect, NodePatch, ObjectKey, TaskPatch};
-use crate::enforcer::orphan_status;
+use crate::services::validate;
+use crate::slot::enforcer::orphan_status;
 use crate::store::Store;
-use crate::validate;
+use crate::store::change::{Change, Expect, NodePatch, ObjectKey, TaskPatch};
 
 pub(super) fn find(store: &Store, id: NodeId) -> Result<&Arc<Node>, Failure> {
     store

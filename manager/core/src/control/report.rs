@@ -13,7 +13,7 @@ use shoal_proto::time::Timestamp;
 
 use super::outage::Outage;
 use super::{Planned, Reply};
-use crate::change::{Change, Expect, NodePatch, TaskPatch};
+use crate::store::change::{Change, Expect, NodePatch, TaskPatch};
 use crate::store::newer::Restrict;
 use crate::store::{Store, listening};
 

@@ -13,11 +13,11 @@ use shoal_proto::rollout::{Comparison, Hold, Verdict};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
-use crate::change::Change;
-use crate::decisions::{figures, shortage};
-use crate::direction::{awaits_verdict, hold, is_unfinished};
-use crate::revision::{self, Rollback};
+use crate::services::decisions::{figures, shortage};
+use crate::services::revision::{self, Rollback};
+use crate::slot::direction::{awaits_verdict, hold, is_unfinished};
 use crate::store::Store;
+use crate::store::change::Change;
 
 /// Returns `None` if the service is gone, or if the store may be an old backup.
 fn find(store: &Store, id: ServiceId) -> Result<Option<&Arc<Service>>, Failure> {

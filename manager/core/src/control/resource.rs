@@ -7,10 +7,10 @@ use shoal_proto::object::{Config, Network, Secret, Service};
 use shoal_proto::spec::{AddressPools, ConfigSpec, IpamConfig, Labels, NetworkSpec, SecretSpec};
 
 use super::{Planned, Reply, check_version, name_conflict, one};
-use crate::allocator::{mesh_subnet, with_subnet};
-use crate::change::{Change, ObjectKey};
+use crate::network::allocator::{mesh_subnet, with_subnet};
+use crate::services::validate;
 use crate::store::Store;
-use crate::validate;
+use crate::store::change::{Change, ObjectKey};
 
 /// Returns the networks of a new cluster: the routing mesh, and the predefined networks `host` and
 /// `bridge`. The mesh avoids the networks to which the first host has routes.

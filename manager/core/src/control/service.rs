@@ -14,12 +14,14 @@ use shoal_proto::spec::{
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
-use crate::allocator::uses_ingress;
-use crate::change::Change;
-use crate::constraint::{platform_fits, platform_names};
-use crate::revision::{self, Rollback};
+use crate::cluster::lifted;
+use crate::network::allocator::uses_ingress;
+use crate::services::job;
+use crate::services::revision::{self, Rollback};
+use crate::services::validate;
+use crate::store::change::Change;
+use crate::store::constraint::{platform_fits, platform_names};
 use crate::store::{Store, host_ports};
-use crate::{job, lifted, validate};
 
 /// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
 /// first level would drop registry credentials, and the stores would differ.
@@ -36,7 +38,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
             "{AUTOSCALE_TARGET} has no effect without {AUTOSCALE}"
         ));
     }
-    warnings.extend(crate::certificates::warnings(store, &spec));
+    warnings.extend(crate::network::certificates::warnings(store, &spec));
     warnings.extend(spec.unknown_extensions());
     warnings.extend(misplaced(&spec.task.container.labels).map(|(_, warning)| warning));
     for row in ServiceSpec::extensions_above(store.level()) {

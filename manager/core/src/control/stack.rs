@@ -25,9 +25,9 @@ use shoal_proto::stack::StackSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, resource, service};
-use crate::change::{Change, Expect, Object, ObjectKey};
-use crate::stack::{Action, Begun, Target, begin, remove_services};
+use crate::services::stack::{Action, Begun, Target, begin, remove_services};
 use crate::store::Store;
+use crate::store::change::{Change, Expect, Object, ObjectKey};
 use batch::Batch;
 pub use batch::Effect;
 pub use room::Shortage;

@@ -12,11 +12,11 @@ use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, node, one, service};
-use crate::change::Change;
-use crate::direction::{canaries, is_going_back};
-use crate::revision::{self, Rollback};
+use crate::services::revision::{self, Rollback};
+use crate::services::update::is_running;
+use crate::slot::direction::{canaries, is_going_back};
 use crate::store::Store;
-use crate::update::is_running;
+use crate::store::change::Change;
 
 /// Fails unless all managers know the requests of this module, and keep the history of services.
 pub fn check_rollouts(store: &Store) -> Result<(), Failure> {

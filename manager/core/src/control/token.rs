@@ -10,9 +10,9 @@ use shoal_proto::spec::NodeSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, one};
-use crate::change::Change;
+use crate::services::validate;
 use crate::store::Store;
-use crate::validate;
+use crate::store::change::Change;
 
 /// Each counted use writes all tokens, so their number and size have limits.
 const TOKEN_LIMIT: usize = 250;

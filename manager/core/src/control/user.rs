@@ -8,8 +8,8 @@ use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
 use shoal_proto::route::parse_host;
 
 use super::{Planned, Reply, one};
-use crate::change::Change;
 use crate::store::Store;
+use crate::store::change::Change;
 
 /// Each change of the cluster's object writes all users into one raft entry, so their size is bounded.
 const MAX_USERS: usize = 500;

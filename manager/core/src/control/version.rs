@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use shoal_proto::error::{ErrorKind, Failure};
 
-use crate::change::Object;
 use crate::store::Store;
+use crate::store::change::Object;
 
 /// Fails unless `object` had this version, and nothing but its status has changed since. Also fails if the
 /// store does not remember all changes since then.
@@ -59,7 +59,7 @@ mod tests {
     use shoal_proto::time::Timestamp;
 
     use super::*;
-    use crate::change::{Change, Expect};
+    use crate::store::change::{Change, Expect};
 
     const ID: NodeId = NodeId::from_bits(1);
 

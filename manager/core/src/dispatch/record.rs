@@ -19,9 +19,9 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::template::Values;
 
 use super::backends::Backends;
-use crate::allocator::former_networks;
-use crate::encryption::tunnel_of;
-use crate::hosts::{answers_probes, data_address};
+use crate::network::allocator::former_networks;
+use crate::network::encryption::tunnel_of;
+use crate::network::hosts::{answers_probes, data_address};
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.

@@ -12,9 +12,9 @@ use shoal_proto::spec::{Availability, ServiceSpec};
 
 use super::Items;
 use super::record::is_alive_on_node;
-use crate::change::Object;
-use crate::direction::is_unfinished;
-use crate::routes::{presented, serves};
+use crate::network::routes::{presented, serves};
+use crate::slot::direction::is_unfinished;
+use crate::store::change::Object;
 use crate::store::{Event, Store};
 
 /// Returns all records of a node.

@@ -12,9 +12,9 @@ use shoal_proto::object::Task;
 
 use super::backends::{Backends, is_responsive};
 use super::{Items, record};
-use crate::allocator::has_former_networks;
-use crate::change::Object;
-use crate::encryption::{self, tunnel_of};
+use crate::network::allocator::has_former_networks;
+use crate::network::encryption::{self, tunnel_of};
+use crate::store::change::Object;
 use crate::store::{Event, Store};
 
 /// Objects that changed between two versions of the store.

@@ -8,13 +8,15 @@ use shoal_proto::spec::{Availability, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
-use crate::change::{Object, ObjectKey};
-use crate::plan::{Due, SlotKey};
-use crate::restart::is_gone;
+use crate::network::allocator;
+use crate::services::update;
+use crate::slot::drain;
+use crate::slot::restart::is_gone;
 use crate::slot::{is_runnable, is_unplaced};
+use crate::store::change::{Object, ObjectKey};
+use crate::store::plan::{Due, SlotKey};
 use crate::store::{Event, Store, stack_name};
 use crate::volumes::moves::{is_drained, may_be_tied};
-use crate::{allocator, drain, update};
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
@@ -329,7 +331,7 @@ impl Dirty {
             self.services.extend(
                 store
                     .services()
-                    .filter(|service| crate::allocator::needs_mesh(&service.spec))
+                    .filter(|service| crate::network::allocator::needs_mesh(&service.spec))
                     .map(|service| service.id),
             );
         }
@@ -398,7 +400,7 @@ fn matters(old: &Node, new: &Node) -> bool {
         || resources(old) != resources(new)
         || words(old) != words(new)
         || offers(old) != offers(new)
-        || crate::hosts::lacks_contacts(old) != crate::hosts::lacks_contacts(new)
+        || crate::network::hosts::lacks_contacts(old) != crate::network::hosts::lacks_contacts(new)
         || has_disk_pressure(old) != has_disk_pressure(new)
         || (old.ingress_address.is_some() && new.ingress_address.is_none())
 }

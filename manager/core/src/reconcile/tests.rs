@@ -8,7 +8,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Dirty, Due, Planner, SlotKey, is_up_to_date, plan_all};
-use crate::change::Change;
+use crate::store::change::Change;
 use crate::testing::{World, global, image, replicated};
 
 fn dirty_since(world: &World, version: u64) -> Dirty {
@@ -147,7 +147,7 @@ fn everything_is_looked_at_now_and_then() {
 
     // Delete a task without the planner.
     let task = world.running(web)[0].id;
-    world.apply(&[Change::delete(crate::change::ObjectKey::Task(task))]);
+    world.apply(&[Change::delete(crate::store::change::ObjectKey::Task(task))]);
     let mut planner = Planner::new();
     planner.plan(&world.store, world.now, &mut world.ids);
     world.planner = planner;

@@ -9,8 +9,8 @@ use shoal_proto::id::{AttachmentId, NetworkId, NodeId};
 use shoal_proto::object::{Attachment, NodeState};
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
 
-use crate::change::{ApplyError, Change, ObjectKey};
 use crate::dispatch::Hub;
+use crate::store::change::{ApplyError, Change, ObjectKey};
 use crate::testing::{World, attachable, joining, overlay};
 
 fn world() -> (World, NetworkId) {

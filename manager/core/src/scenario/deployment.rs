@@ -18,7 +18,7 @@ use shoal_proto::object::Service;
 use shoal_proto::spec::{FileTarget, SecretReference, SecretSpec, ServiceSpec};
 use shoal_proto::stack::{Condition, Dependency, Stack, StackService, StackState};
 
-use crate::stack::{Progress, progress};
+use crate::services::stack::{Progress, progress};
 use crate::testing::{Fate, World, image, replicated};
 
 const STACK: &str = "shop";

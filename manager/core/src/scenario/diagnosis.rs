@@ -8,7 +8,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::diagnosis::Diagnosis;
+use crate::report::diagnosis::Diagnosis;
 use crate::testing::{Fate, World, global, image, replicated, status, with_task};
 
 fn diagnose(world: &World, id: ServiceId) -> Diagnosis {

@@ -10,9 +10,9 @@ use shoal_proto::object::{Cluster, Network};
 use shoal_proto::spec::{IpamConfig, NetworkSpec, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
-use crate::Shortage;
-use crate::change::Change;
-use crate::incident::{Fact, Incident, incidents};
+use crate::network::allocator::Shortage;
+use crate::report::incident::{Fact, Incident, incidents};
+use crate::store::change::Change;
 use crate::testing::{World, attachable, global, joining, on, port, replicated, with_task};
 
 fn change_cluster(world: &mut World, change: impl FnOnce(&mut Cluster)) {
@@ -56,7 +56,7 @@ fn stored(world: &World, id: NetworkId) -> &Network {
 }
 
 fn subnets(world: &World, id: NetworkId) -> String {
-    crate::allocator::list_subnets(stored(world, id).subnets().unwrap())
+    crate::network::allocator::list_subnets(stored(world, id).subnets().unwrap())
 }
 
 /// Returns the error and the cause of a task that waits for an address.
@@ -207,7 +207,10 @@ fn the_mesh_grows_for_nodes_and_tasks_and_then_leaves_older_nodes_out() {
     world.run();
     let node = world.store.node(old).unwrap();
     assert_eq!(node.ingress_address, None);
-    assert_eq!(crate::hosts::problems(&world.store, node)[0].kind, "mesh");
+    assert_eq!(
+        crate::network::hosts::problems(&world.store, node)[0].kind,
+        "mesh"
+    );
     assert!(!world.on_nodes(web).contains_key(&301));
     assert!(
         add(&mut world, mesh, "172.30.0.0/24")

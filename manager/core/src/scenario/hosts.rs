@@ -7,9 +7,9 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::NetworkAllocation;
 use shoal_proto::spec::{Protocol, PublishMode, ServiceSpec};
 
-use crate::hosts::{overlap_warning, problems};
+use crate::network::hosts::{overlap_warning, problems};
+use crate::services::validate;
 use crate::testing::{World, overlay, port, replicated};
-use crate::validate;
 
 fn report(world: &mut World, node: u128, change: impl FnOnce(&mut HostNetwork)) {
     world.change_node(node, |node| {

@@ -17,8 +17,8 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::health::{JobFault, JobTrouble};
-use crate::job::Progress;
+use crate::report::health::{JobFault, JobTrouble};
+use crate::services::job::Progress;
 use crate::testing::{Fate, World, image, replicated, with_task};
 
 pub(super) fn job(completions: u64, max_concurrent: u64) -> ServiceSpec {

@@ -19,8 +19,8 @@ use shoal_proto::volume::{
     CopyReport, CopyState, Duty, Origin, Storage, VolumeRecord, VolumeReport,
 };
 
-use crate::change::Change;
 use crate::dispatch::Hub;
+use crate::store::change::Change;
 use crate::store::check_indexes;
 use crate::store::newer::LEVEL;
 use crate::testing::{World, replicated, with_task};

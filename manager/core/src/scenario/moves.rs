@@ -18,8 +18,8 @@ use shoal_proto::spec::{
     Mount, MountKind, RestartCondition, RestartPolicy, ServiceSpec, VolumeAffinity,
 };
 
-use crate::images::may_load;
-use crate::incident::{Incident, incidents};
+use crate::cluster::images::may_load;
+use crate::report::incident::{Incident, incidents};
 use crate::testing::{Disks, Link, World, replicated, with_task};
 
 const PHASES: [MovePhase; 3] = [

@@ -12,8 +12,8 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
+use crate::services::validate::awaits_removal;
 use crate::testing::{World, on, overlay, port, replicated, with_task};
-use crate::validate::awaits_removal;
 
 fn on_network(name: &str, replicas: u64, network: NetworkId) -> ServiceSpec {
     with_task(replicated(name, replicas), |task| {
@@ -129,7 +129,7 @@ fn an_empty_pool_is_refused_at_once() {
     let mut world = World::new(0);
     let mut cluster = (**world.store.cluster().expect("a cluster")).clone();
     cluster.pools.pools = vec!["10.9.0.0/22".parse().expect("a pool")];
-    world.apply(&[crate::change::Change::update(cluster)]);
+    world.apply(&[crate::store::change::Change::update(cluster)]);
     world.settle();
     for name in ["a", "b", "c"] {
         world.create_network(overlay(name));

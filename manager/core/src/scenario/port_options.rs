@@ -6,8 +6,8 @@ use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{PortConfig, PortScope, ServiceSpec};
 
 use crate::dispatch::full;
+use crate::services::validate;
 use crate::testing::{World, port, replicated};
-use crate::validate;
 
 fn publishing(port: PortConfig) -> ServiceSpec {
     let mut spec = replicated("web", 2);

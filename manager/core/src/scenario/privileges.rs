@@ -9,8 +9,8 @@ use shoal_proto::extension::host::{DEVICE, GPUS, PRIVILEGED, SERVICE_PRIVILEGES,
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::{FailureAction, Mount, MountKind, ServiceSpec, UpdateConfig};
 
-use crate::change::Change;
-use crate::revision::{Rollback, roll_back};
+use crate::services::revision::{Rollback, roll_back};
+use crate::store::change::Change;
 use crate::store::newer::{LEVEL, raise};
 use crate::testing::{Fate, World, image, replicated, with_task};
 

@@ -19,10 +19,10 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
+use crate::services::update::is_advancing;
 use crate::testing::{
     Fate, World, attachable, global, image, joining, on, overlay, port, replicated, with_task,
 };
-use crate::update::is_advancing;
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -708,7 +708,7 @@ proptest! {
             let most = task.spec.placement.max_replicas;
             prop_assert!(most == 0 || *count <= most);
             let node = world.store.node(node).expect("known");
-            prop_assert!(crate::constraint::all_match(&task.spec.placement.constraints, node));
+            prop_assert!(crate::store::constraint::all_match(&task.spec.placement.constraints, node));
         }
 
         for task in world.store.tasks().filter(|task| task.status.state != TaskState::Running) {
@@ -718,7 +718,7 @@ proptest! {
                 let node = world.store.node(*id).expect("known");
                 let most = task.spec.placement.max_replicas;
                 let replicas = on_node.of_service.get(&task.service_id).copied().unwrap_or(0);
-                let fits = crate::constraint::all_match(&task.spec.placement.constraints, node)
+                let fits = crate::store::constraint::all_match(&task.spec.placement.constraints, node)
                     && on_node.memory + task.spec.resources.reservations.memory_bytes <= 8 << 30
                     && !task.ports.iter().any(|port| on_node.ports.contains(&port.published))
                     && (most == 0 || replicas < most);
@@ -739,7 +739,7 @@ proptest! {
             "10.0.0.0/21".parse().expect("a pool"),
             "10.1.0.0/23".parse().expect("a pool"),
         ];
-        world.apply(&[crate::change::Change::update(cluster)]);
+        world.apply(&[crate::store::change::Change::update(cluster)]);
         for (number, settle, own) in steps {
             let name = format!("n{number}");
             let known = world.store.network_by_name(&name).map(|network| network.id);

@@ -13,11 +13,11 @@ use shoal_proto::route::{RouteRecord, RoutingSpec, parse_routes};
 use shoal_proto::spec::{Availability, SecretReference, SecretSpec, ServiceMode, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
-use crate::change::Change;
 use crate::dispatch::{Hub, full};
-use crate::routes::presented;
+use crate::network::routes::presented;
+use crate::services::validate;
+use crate::store::change::Change;
 use crate::testing::{World, image, port, replicated, with_task};
-use crate::validate;
 
 fn routed(name: &str, routes: &str) -> ServiceSpec {
     let mut spec = replicated(name, 2);

@@ -10,11 +10,11 @@ use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
-use crate::change::Change;
+use crate::services::validate;
 use crate::store::Store;
+use crate::store::change::Change;
 use crate::store::newer::{FIRST_LEVEL, LEVEL, raise, restrict};
 use crate::testing::{World, port, replicated, with_task};
-use crate::validate;
 
 /// A kind of spec, of which the store has one.
 trait Subject: Extended + Debug {

@@ -6,9 +6,9 @@ use shoal_proto::object::{MoveCause, MoveFailure, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceSpec, UpdateOrder, VolumeAffinity};
 use shoal_proto::stack::StackService;
 
-use crate::change::Change;
-use crate::diagnosis::{Diagnosis, Kind};
-use crate::health::{Condition, DataTrouble, NodeHealth, ServiceHealth};
+use crate::report::diagnosis::{Diagnosis, Kind};
+use crate::report::health::{Condition, DataTrouble, NodeHealth, ServiceHealth};
+use crate::store::change::Change;
 use crate::testing::{World, image, replicated, with_task};
 
 const N1: NodeId = NodeId::from_bits(1);

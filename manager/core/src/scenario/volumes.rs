@@ -9,7 +9,7 @@ use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::spec::{Availability, Mount, MountKind, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
-use crate::incident::{Incident, incidents};
+use crate::report::incident::{Incident, incidents};
 use crate::store::newer::{LEVEL, raise};
 use crate::testing::{World, image, replicated, with_task};
 

@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 
 use super::node::{Cluster, Needs};
 use super::{needs_of, spread_value};
-use crate::privileges;
+use crate::cluster::privileges;
 use crate::slot::{Freshness, Source};
 use crate::store::Store;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_proto::level::Feature;
 
 use super::node::{Candidate, Cluster, Needs};
-use crate::constraint;
+use crate::store::constraint;
 
 /// The first check that a node fails.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

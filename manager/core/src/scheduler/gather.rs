@@ -11,9 +11,9 @@ use shoal_proto::volume::{Origin, Storage};
 use super::node::{Cluster, Needs};
 use super::tree::Tree;
 use super::{assign, needs_of};
-use crate::constraint::parse_all;
-use crate::draft::Draft;
 use crate::store::Store;
+use crate::store::constraint::parse_all;
+use crate::store::draft::Draft;
 use crate::volumes::sharers::{connected, shared_names};
 
 /// The preferences of one group of tasks.

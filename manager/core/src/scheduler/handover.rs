@@ -9,7 +9,7 @@ use shoal_proto::spec::{Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::task_state::TaskState;
 
-use crate::restart::may_run;
+use crate::slot::restart::may_run;
 use crate::store::Store;
 
 /// Returns the reason for users if a task has to wait for a removed service.

@@ -17,11 +17,11 @@ use shoal_proto::time::Timestamp;
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
 use super::{assign, explain, explain_to, needs_of, place_beside, wake_for_image};
-use crate::change::Change;
-use crate::draft::Draft;
-use crate::plan::Due;
 use crate::slot::predecessor;
 use crate::store::Store;
+use crate::store::change::Change;
+use crate::store::draft::Draft;
+use crate::store::plan::Due;
 use crate::volumes::{Reason, points, wait_for};
 
 /// Time for which a slot with the affinity `Preferred` waits for a node that is down. A reboot takes less.

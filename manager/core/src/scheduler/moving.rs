@@ -5,9 +5,9 @@ use std::sync::Arc;
 use shoal_proto::object::{MovePhase, MoveProgress, Task, Usage, Volume};
 use shoal_proto::time::Timestamp;
 
-use crate::constraint::all_match;
 use crate::slot::outgoing;
 use crate::store::Store;
+use crate::store::constraint::all_match;
 use crate::volumes::Reason;
 use crate::volumes::moves::{
     describe, holds_tasks, is_drained, is_time_up, keeps_volumes, may_be_tied, setback,

@@ -11,8 +11,8 @@ use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::constraint::{self, Constraint};
-use crate::restart::crash_streak;
+use crate::slot::restart::crash_streak;
+use crate::store::constraint::{self, Constraint};
 use crate::store::{NodeUsage, Store};
 
 /// Time after which a node may try again to get an image that neither a registry nor another node has

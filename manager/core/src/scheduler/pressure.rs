@@ -10,9 +10,9 @@ use shoal_proto::object::Task;
 
 use super::node::{Cluster, Needs};
 use super::{assign, bound_node, place_beside};
-use crate::draft::Draft;
-use crate::plan::SlotKey;
 use crate::slot::{last_on_full_disk, tasks_in};
+use crate::store::draft::Draft;
+use crate::store::plan::SlotKey;
 
 /// Places a task on the node with disk pressure that has had its slot. Returns false if this is not possible.
 pub(super) fn keeps_slot(

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use shoal_proto::object::Node;
 
 use super::node::{Cluster, Needs, Rank};
-use crate::constraint::label_after;
+use crate::store::constraint::label_after;
 
 pub(super) enum Tree {
     Leaf(BinaryHeap<Reverse<(Rank, usize)>>),

@@ -7,9 +7,9 @@ use shoal_proto::spec::{Availability, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::{Freshness, is_serving};
-use crate::constraint::{self, Constraint};
-use crate::restart::is_gone;
+use crate::slot::restart::is_gone;
 use crate::store::Store;
+use crate::store::constraint::{self, Constraint};
 
 /// Selects the nodes on which a global service runs.
 pub(crate) struct Eligible {

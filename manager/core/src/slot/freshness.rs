@@ -7,8 +7,8 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::{RestartPolicy, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
-use crate::constraint;
 use crate::store::Store;
+use crate::store::constraint;
 
 /// Difference between the spec of a task and the current spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

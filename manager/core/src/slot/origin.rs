@@ -3,7 +3,7 @@
 use shoal_proto::rollout::Move;
 
 use super::Source;
-use crate::change::NewTask;
+use crate::store::change::NewTask;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Origin {

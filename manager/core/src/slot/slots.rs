@@ -6,9 +6,9 @@ use std::sync::Arc;
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::Task;
 
-use crate::draft::Draft;
-use crate::plan::SlotKey;
 use crate::store::Store;
+use crate::store::draft::Draft;
+use crate::store::plan::SlotKey;
 
 /// All tasks of a service, sorted by slot, in a single list with the range of each slot. A map of
 /// lists would cost more than the whole check of a service without changes.

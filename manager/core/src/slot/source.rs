@@ -15,11 +15,11 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Freshness, has_taken_over, is_alive};
-use crate::allocator::uses_ingress;
-use crate::change::Source;
-use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
-use crate::privileges::check_task;
+use crate::cluster::privileges::check_task;
+use crate::network::allocator::uses_ingress;
+use crate::slot::direction::{canaries, has_failed, is_paused, withholds_spec};
 use crate::store::Store;
+use crate::store::change::Source;
 
 impl Source {
     /// Returns the source for new slots. [`Source::for_slot`] adapts it to a slot that has had tasks.

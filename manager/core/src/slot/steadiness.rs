@@ -6,8 +6,8 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::time::Timestamp;
 
 use super::{Freshness, Slots, is_runnable, is_serving, newest};
-use crate::direction::canaries;
-use crate::restart::{CRASH_WINDOW, crash_streak};
+use crate::slot::direction::canaries;
+use crate::slot::restart::{CRASH_WINDOW, crash_streak};
 use crate::store::Store;
 
 /// Number of crashes in a row from which a slot is in a crash loop.

@@ -19,7 +19,7 @@ use shoal_proto::time::Timestamp;
 
 use super::log::Event;
 use super::{Store, newer};
-use crate::change::{
+use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
     TaskPatch,
 };

@@ -4,13 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::backup::{Chore, Protection, Retention, Runs, Target};
+use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ProtectionId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
 use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
+
+pub fn no_target(name: &str) -> Failure {
+    Failure::not_found(format!(
+        "backup target {name} not found: an admin adds it with `shoal backup target add`"
+    ))
+}
 
 impl Store {
     /// Includes the targets that have not passed their test.

@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use super::{Event, Store};
-use crate::change::Object;
+use crate::store::change::Object;
 
 impl Store {
     /// Returns one event for each object that nodes may need, and that differs from `old`. The comparison skips the
@@ -56,7 +56,7 @@ mod tests {
     use shoal_proto::time::Timestamp;
 
     use super::*;
-    use crate::change::{Change, ObjectKey};
+    use crate::store::change::{Change, ObjectKey};
 
     fn change((bits, is_put): (u128, bool)) -> Change {
         let id = NodeId::from_bits(bits);

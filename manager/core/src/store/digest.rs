@@ -18,7 +18,7 @@ use shoal_proto::id::NodeId;
 use siphasher::sip::SipHasher13;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
 
 impl Store {
     pub const fn digest(&self) -> u64 {
@@ -75,8 +75,8 @@ pub(super) mod tests {
     use shoal_proto::time::Timestamp;
 
     use super::*;
-    use crate::change::{Change, ObjectKey};
     use crate::store::Restore;
+    use crate::store::change::{Change, ObjectKey};
 
     /// Checks that the digest and the index of volumes, which have followed the changes, are those of a store from a snapshot.
     pub(crate) fn check(store: &Store) {

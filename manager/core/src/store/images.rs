@@ -7,7 +7,7 @@ use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
 
 impl Store {
     /// Returns a tag by its full name.

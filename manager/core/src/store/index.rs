@@ -17,7 +17,7 @@ use super::address::AddressSpace;
 use super::counts::Counts;
 use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
-use crate::change::ApplyError;
+use crate::store::change::ApplyError;
 pub use usage::{NodeUsage, PlacementCount};
 pub(crate) use usage::{host_ports, ingress_ports};
 

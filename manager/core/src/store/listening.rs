@@ -11,7 +11,7 @@ use shoal_proto::object::{Service, Task, TaskStatus, UpdateState};
 use shoal_proto::task_state::TaskState;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
 
 /// Returns whether the only news of a report is that a running task listens.
 pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use imbl::Vector;
 use shoal_proto::time::Timestamp;
 
-use crate::change::{Object, ObjectKey};
+use crate::store::change::{Object, ObjectKey};
 
 /// Largest number of events in the log. A component that is further behind has to check everything again.
 const CAPACITY: usize = 65_536;

@@ -27,7 +27,7 @@ use shoal_proto::template;
 
 pub use self::fields::Restrict;
 use super::Store;
-use crate::change::{Change, Expect, NodePatch, Object};
+use crate::store::change::{Change, Expect, NodePatch, Object};
 
 /// Returns whether both versions of a node are equal for release 485eb5d.
 pub(super) fn is_same_node(old: &Node, new: &Node) -> bool {

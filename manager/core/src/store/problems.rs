@@ -8,7 +8,7 @@ use shoal_proto::receiver::Receiver;
 use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
 
 impl Store {
     pub fn problem_record(&self, id: ProblemId) -> Option<&Arc<ProblemRecord>> {

@@ -10,7 +10,7 @@ use shoal_proto::route::{Route, RoutingSpec};
 use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::change::Object;
+use crate::store::change::Object;
 
 /// Finds the services with routes. Those whose removal was requested have none.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -24,7 +24,7 @@ use shoal_proto::time::Timestamp;
 
 use super::log::ChangeLog;
 use super::{FormerHomes, Home, Store};
-use crate::change::{ApplyError, Object};
+use crate::store::change::{ApplyError, Object};
 
 /// Number of tasks in one chunk.
 const TASKS: usize = 1_000;

@@ -8,7 +8,7 @@ use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackState};
 use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::change::{Object, ObjectKey, StackPatch};
+use crate::store::change::{Object, ObjectKey, StackPatch};
 
 /// Returns the name of the stack whose member `object` is.
 pub fn stack_name(object: &Object) -> Option<&str> {

@@ -18,7 +18,9 @@ use shoal_proto::time::Timestamp;
 
 use super::index::Index;
 use super::{Restore, RestoreError, Store};
-use crate::change::{ApplyError, Change, Expect, NewTask, ObjectKey, ServicePatch, TaskPatch};
+use crate::store::change::{
+    ApplyError, Change, Expect, NewTask, ObjectKey, ServicePatch, TaskPatch,
+};
 
 /// Checks that the indexes are equal to new ones built from the objects.
 pub(crate) fn check_indexes(store: &Store) {
@@ -656,7 +658,7 @@ fn change(step: &Step) -> Change {
 
 /// The objects in plain maps, updated by the events of the store.
 #[derive(Default)]
-struct Model(BTreeMap<ObjectKey, crate::change::Object>);
+struct Model(BTreeMap<ObjectKey, crate::store::change::Object>);
 
 impl Model {
     fn follow(&mut self, store: &Store, since: u64) {

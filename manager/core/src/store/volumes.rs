@@ -23,7 +23,7 @@ pub(crate) use self::index::nodes_of;
 pub use self::ties::Ties;
 pub(crate) use self::ties::attracts;
 use super::Store;
-use crate::change::{ApplyError, Object};
+use crate::store::change::{ApplyError, Object};
 
 /// Returns the volume with another copy as its current one.
 pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {

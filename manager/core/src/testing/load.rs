@@ -7,7 +7,7 @@ use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::requests::NodeCounts;
 
 use super::World;
-use crate::decisions::{Answers, Observer, PERIOD, ProcessorTime, Questions};
+use crate::services::decisions::{Answers, Observer, PERIOD, ProcessorTime, Questions};
 
 #[derive(Default)]
 pub(crate) struct Load {

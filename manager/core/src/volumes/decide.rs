@@ -11,9 +11,9 @@ use shoal_proto::volume::Origin;
 
 use super::wait::last_resort;
 use super::{next_epoch, promoted};
-use crate::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
-use crate::constraint::all_match;
 use crate::store::Store;
+use crate::store::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
+use crate::store::constraint::all_match;
 
 /// Makes the data on a node the current one. Tasks that have to use it restart there.
 pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Change>, Failure> {

@@ -11,9 +11,9 @@ use shoal_proto::volume::{Origin, Storage};
 
 use super::decide::{check_at_rest, stop};
 use super::promoted;
-use crate::change::Change;
-use crate::constraint::all_match;
 use crate::store::Store;
+use crate::store::change::Change;
+use crate::store::constraint::all_match;
 
 /// Returns a volume and all that slots connect with it on its node, ordered by name.
 pub fn together(store: &Store, volume: &Arc<Volume>) -> Vec<Arc<Volume>> {

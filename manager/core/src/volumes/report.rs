@@ -13,7 +13,7 @@ use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, Standing, Volume};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Origin, Outcome, VolumeReport};
 
-use crate::change::{Change, Expect, ObjectKey};
+use crate::store::change::{Change, Expect, ObjectKey};
 use crate::store::{Store, handed_over};
 
 /// Number of volumes on a node from which its reports add no more. Those of tasks are always known.

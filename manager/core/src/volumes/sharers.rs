@@ -9,7 +9,7 @@ use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::volume::Storage;
 
-use crate::constraint::all_match;
+use crate::store::constraint::all_match;
 use crate::store::{Store, attracts};
 
 /// Number of services at which the search ends.

@@ -8,7 +8,7 @@ use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, Volume};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
-use crate::constraint::all_match;
+use crate::store::constraint::all_match;
 use crate::store::{Store, Ties};
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Tests of the comparison of one node with its session.
 
-use shoal_manager_core::change::Change;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 use tokio::sync::{mpsc, watch};

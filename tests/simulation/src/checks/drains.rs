@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_manager_core::change::Object;
+use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Service, Task};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Service, Slot, Task};

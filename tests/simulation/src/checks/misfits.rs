@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::change::Object;
+use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{NodeState, Task};

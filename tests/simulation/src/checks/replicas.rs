@@ -122,7 +122,7 @@ fn different(host: usize, found: Option<&Event>, expected: Option<&Event>) -> Vi
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::id::SecretId;
     use shoal_proto::object::Secret;
     use shoal_proto::time::Timestamp;

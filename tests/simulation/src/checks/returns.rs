@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Object;
 use shoal_proto::id::TaskId;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Task};

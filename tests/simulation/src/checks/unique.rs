@@ -114,7 +114,7 @@ fn check_ports(store: &Store) -> Result<(), Violation> {
 pub(super) mod tests {
     use std::sync::Arc;
 
-    use shoal_manager_core::change::{Change, Object};
+    use shoal_manager_core::store::change::{Change, Object};
     use shoal_proto::id::{ServiceId, TaskId};
     use shoal_proto::object::Task;
     use shoal_proto::task_state::TaskState;

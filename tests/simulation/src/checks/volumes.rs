@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Standing, Task, Volume};

@@ -1,4 +1,4 @@
-use shoal_manager_core::change::Change;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::object::Meta;
 use shoal_proto::time::Timestamp;
 

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::AtomicBool;
 
-use shoal_manager_core::change::Change;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;

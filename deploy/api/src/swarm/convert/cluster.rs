@@ -181,7 +181,7 @@ pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiErro
         body.data_path_port,
     )?;
     if !spec.encryption.is_default() {
-        shoal_manager_core::encryption::check_ports_differ(
+        shoal_manager_core::network::encryption::check_ports_differ(
             spec.encryption.tunnel.port,
             pools.data_path_port,
         )?;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use shoal_manager_core::hosts::{Problem, problems};
+use shoal_manager_core::network::hosts::{Problem, problems};
 use shoal_manager_core::store::Store;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeDescription};

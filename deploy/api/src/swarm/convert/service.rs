@@ -218,7 +218,7 @@ pub(crate) fn service<'a>(
             .map(|status| model::UpdateStatus {
                 state: status.state.as_str().to_owned(),
                 hold: status.hold,
-                is_comparing: shoal_manager_core::decisions::is_comparing(service),
+                is_comparing: shoal_manager_core::services::decisions::is_comparing(service),
                 started_at: when(status.started_at),
                 completed_at: when(status.completed_at),
                 message: status.message.clone(),

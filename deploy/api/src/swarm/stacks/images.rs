@@ -56,7 +56,7 @@ fn obstacle(store: &Store) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::{Cluster, Node, NodeDescription};
 
     use super::*;

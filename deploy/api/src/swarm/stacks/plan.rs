@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_manager_core::control::stack::Preview;
-use shoal_manager_core::stack::Action;
+use shoal_manager_core::services::stack::Action;
 use shoal_manager_core::store::Store;
 use shoal_operations::admission::IMAGE_LABEL;
 use shoal_proto::spec::ServiceSpec;

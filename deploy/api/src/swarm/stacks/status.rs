@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use shoal_manager_core::change::Object;
-use shoal_manager_core::health::TaskCounts;
-use shoal_manager_core::stack::{Progress, progress};
+use shoal_manager_core::report::health::TaskCounts;
+use shoal_manager_core::services::stack::{Progress, progress};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::change::Object;
 use shoal_operations::tasks::lacks_node;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::stack::{Stack, StackSpec, StackState, StepPhase};
@@ -120,7 +120,7 @@ fn changed_services(old: &StackSpec, new: &StackSpec) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_manager_core::change::Change;
+    use shoal_manager_core::store::change::Change;
     use shoal_proto::object::{Node, NodeState};
     use shoal_proto::stack::NAMESPACE_LABEL;
 

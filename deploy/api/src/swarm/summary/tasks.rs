@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_manager_core::is_up_to_date;
+use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_operations::tasks::lacks_node;
 use shoal_proto::object::Task;

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use shoal_manager_core::change::Change;
+use shoal_manager_core::store::change::Change;
 use shoal_proto::backup::{Hidden, Location, Retention, Target};
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
 use shoal_proto::object::{Cluster, Network, Service, UserSpec};

@@ -5,10 +5,10 @@ use shoal_proto::spec::Labels;
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
-use crate::change::Change;
 use crate::control::Planned;
-use crate::stack::Action;
+use crate::services::stack::Action;
 use crate::store::Store;
+use crate::store::change::Change;
 
 /// The effect of a deployment on a network, secret or config.
 #[derive(Debug, Clone)]

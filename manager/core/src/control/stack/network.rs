@@ -6,10 +6,10 @@ use shoal_proto::object::Network;
 use shoal_proto::spec::NetworkSpec;
 
 use super::batch::{Batch, foreign_name};
-use crate::change::Change;
 use crate::control::resource;
-use crate::hosts::overlap_warning;
-use crate::stack::Action;
+use crate::network::hosts::overlap_warning;
+use crate::services::stack::Action;
+use crate::store::change::Change;
 
 /// Returns the id of the network, which is created if the stack lacks it. Only the labels of a network can change.
 pub(super) fn provide(

@@ -12,11 +12,11 @@ use shoal_proto::spec::{ConfigSpec, Labels, SecretSpec};
 use shoal_proto::stack::VERSION_OF_LABEL;
 
 use super::batch::{Batch, foreign_name};
-use crate::change::{Change, Object};
 use crate::control::resource;
-use crate::stack::Action;
+use crate::services::stack::Action;
+use crate::services::validate::{self, LONGEST_PAYLOAD_NAME};
 use crate::store::Store;
-use crate::validate::{self, LONGEST_PAYLOAD_NAME};
+use crate::store::change::{Change, Object};
 
 /// A secret or a config.
 struct Payload<'a> {

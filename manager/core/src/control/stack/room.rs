@@ -18,11 +18,11 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::change::{Change, Object, ObjectKey};
 use crate::reconcile::{Dirty, plan_all};
+use crate::services::update::blocked_task;
 use crate::slot::{is_runnable, is_up_to_date};
 use crate::store::Store;
-use crate::update::blocked_task;
+use crate::store::change::{Change, Object, ObjectKey};
 
 /// Each placed task takes more than a kilobyte, and a file may ask for a million by mistake.
 const MOST_NEW_TASKS: u64 = 10_000;

@@ -6,7 +6,7 @@ use shoal_proto::spec::ServiceMode;
 
 use super::Shop;
 use crate::control::stack::preview;
-use crate::stack::Action;
+use crate::services::stack::Action;
 use crate::testing::load::Load;
 
 #[test]

@@ -7,7 +7,7 @@ use shoal_proto::spec::{Availability, Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::*;
-use crate::images::in_use;
+use crate::cluster::images::in_use;
 use crate::store::newer::LEVEL;
 use crate::testing::{on, overlay};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::schedule::{at, hourly};
 use super::*;
-use crate::diagnosis::{Diagnosis, Kind};
-use crate::health::{Condition, ServiceHealth};
+use crate::report::diagnosis::{Diagnosis, Kind};
+use crate::report::health::{Condition, ServiceHealth};
 
 fn with_timeout(spec: ServiceSpec, seconds: u64) -> ServiceSpec {
     ServiceSpec {

@@ -10,10 +10,10 @@ use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
 
 use super::*;
-use crate::backups::retention::{Snapshot, expired};
-use crate::backups::{due, restore, review};
-use crate::health::{BackupFault, BackupTrouble};
-use crate::recovery::{self, Survivor};
+use crate::cluster::recovery::{self, Survivor};
+use crate::data::backups::retention::{Snapshot, expired};
+use crate::data::backups::{due, restore, review};
+use crate::report::health::{BackupFault, BackupTrouble};
 
 const HOUR: u64 = 3600;
 const DAY: i64 = 24 * 3600;
@@ -248,21 +248,21 @@ fn a_schedule_that_never_comes_is_refused_unless_it_is_stored() {
     let mut service = shoal_proto::object::Service::clone(store.service(id).unwrap());
     let mut spec = service.spec.clone();
     spec.backup.schedule = Some("0 2 29 2 *".into());
-    crate::validate::service_update(&service, &spec, store).unwrap();
+    crate::services::validate::service_update(&service, &spec, store).unwrap();
     spec.backup.schedule = Some(NEVER.into());
     for refusal in [
-        crate::validate::service(&spec, store),
-        crate::validate::service_update(&service, &spec, store),
+        crate::services::validate::service(&spec, store),
+        crate::services::validate::service_update(&service, &spec, store),
     ] {
         let message = refusal.unwrap_err().message;
         assert!(message.starts_with("shoal.backup-schedule names a day"));
     }
 
     service.previous_spec = Some(spec.clone().into());
-    crate::validate::service_update(&service, &spec, store).unwrap();
+    crate::services::validate::service_update(&service, &spec, store).unwrap();
     service.spec = spec.clone();
     service.previous_spec = None;
-    crate::validate::service_update(&service, &spec, store).unwrap();
+    crate::services::validate::service_update(&service, &spec, store).unwrap();
 }
 
 #[test]
@@ -470,7 +470,8 @@ fn backups_beside_their_data_are_a_problem_until_the_target_is_elsewhere() {
             path: "/shelf".into(),
             node: Some(node(number)),
         };
-        site.world.apply(&[crate::change::Change::update(cluster)]);
+        site.world
+            .apply(&[crate::store::change::Change::update(cluster)]);
         assert_eq!(site.world.problems(), expected);
     }
 }
@@ -537,7 +538,8 @@ fn a_prune_keeps_to_the_floor_whatever_the_spec_says() {
         let mut cluster = shoal_proto::object::Cluster::clone(site.world.store.cluster().unwrap());
         let floors = Retention::parse(floor).map(|keep| ("db".to_owned(), keep));
         cluster.retention_floors = floors.into_iter().collect();
-        site.world.apply(&[crate::change::Change::update(cluster)]);
+        site.world
+            .apply(&[crate::store::change::Change::update(cluster)]);
         let removed = expired(&site.world.store, "shelf", &year).len();
         assert_eq!(year.len() - removed, kept, "{floor}");
     }

@@ -5,10 +5,10 @@ use shoal_proto::spec::{Availability, ServiceMode, UpdateConfig, VolumeAffinity}
 use shoal_proto::task_state::TaskState;
 
 use super::{PHASES, Site, mounting, never_restart, node, prefer};
-use crate::change::Change;
-use crate::drain::{awaited_volumes, progress};
-use crate::health::DataTrouble;
-use crate::mover::drain_outlook;
+use crate::data::mover::drain_outlook;
+use crate::report::health::DataTrouble;
+use crate::slot::drain::{awaited_volumes, progress};
+use crate::store::change::Change;
 use crate::testing::{Link, global, with_task};
 
 #[test]

@@ -7,7 +7,7 @@ use shoal_proto::spec::{ServiceMode, VolumeAffinity};
 use shoal_proto::volume::Storage;
 
 use super::{PHASES, Site, constrain, mounting, never_restart, prefer};
-use crate::change::Change;
+use crate::store::change::Change;
 use crate::testing::Link;
 
 #[test]

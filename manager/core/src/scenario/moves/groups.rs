@@ -3,7 +3,7 @@ use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::{Site, constrain, mounting, node, reserve};
-use crate::mover::group_of;
+use crate::data::mover::group_of;
 use crate::testing::{Link, replicated};
 
 #[test]

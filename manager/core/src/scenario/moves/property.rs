@@ -11,7 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::CopyState;
 
 use super::{Site, constrain, mounting, node};
-use crate::constraint::all_match;
+use crate::store::constraint::all_match;
 use crate::testing::{Link, image};
 
 #[derive(Debug, Clone, Copy)]

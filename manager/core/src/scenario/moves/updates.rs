@@ -4,7 +4,7 @@ use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{UpdateConfig, UpdateOrder};
 
 use super::{PHASES, Site, constrain, node, prefer};
-use crate::images::may_load;
+use crate::cluster::images::may_load;
 use crate::testing::{Link, image};
 
 fn pin_to_n2(site: &mut Site) {

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use shoal_proto::object::Service;
 
 use super::{settings, steered_event, story};
-use crate::diagnosis::{Diagnosis, Kind, Severity};
-use crate::health::{Condition, ServiceHealth, TaskHealth};
+use crate::report::diagnosis::{Diagnosis, Kind, Severity};
+use crate::report::health::{Condition, ServiceHealth, TaskHealth};
 use crate::testing::World;
 
 fn check(world: &World, service: &Arc<Service>) {

@@ -10,8 +10,8 @@ use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, UpdateOrder};
 
 use super::{Web, spec};
-use crate::change::Change;
-use crate::incident::{Incident, incidents};
+use crate::report::incident::{Incident, incidents};
+use crate::store::change::Change;
 use crate::testing::load::Load;
 use crate::testing::{World, image};
 

@@ -151,7 +151,8 @@ fn growth_beyond_the_canaries_is_refused_without_an_old_spec() {
     web.scale(0);
     let mut service = (*web.world.service(web.id)).clone();
     service.proven = None;
-    web.world.apply(&[crate::change::Change::update(service)]);
+    web.world
+        .apply(&[crate::store::change::Change::update(service)]);
     let refusal = web.world.try_scale(web.id, 3).unwrap_err();
     assert!(refusal.message.contains("promote"), "{refusal}");
 }

@@ -9,9 +9,9 @@ use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
 use super::{ORDERS, Web, spec};
-use crate::drain::{Step, progress};
+use crate::services::timeline::corrections;
+use crate::slot::drain::{Step, progress};
 use crate::testing::{global, image, with_task};
-use crate::timeline::corrections;
 
 const N1: NodeId = NodeId::from_bits(1);
 

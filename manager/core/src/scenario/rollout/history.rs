@@ -4,8 +4,8 @@ use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{FailureAction, UpdateOrder};
 
 use super::{Web, spec};
-use crate::images::in_use;
-use crate::revision::current;
+use crate::cluster::images::in_use;
+use crate::services::revision::current;
 use crate::testing::Fate;
 
 fn started() -> Web {

@@ -6,10 +6,10 @@ use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{ServiceMode, UpdateOrder};
 
 use super::{ORDERS, Web, spec};
-use crate::decisions::is_comparing;
-use crate::decisions::testing::seen;
-use crate::incident::{Incident, incidents};
-use crate::revision;
+use crate::report::incident::{Incident, incidents};
+use crate::services::decisions::is_comparing;
+use crate::services::decisions::testing::seen;
+use crate::services::revision;
 use crate::testing::load::Load;
 
 /// Returns a service whose canary has the image `web:2`.
@@ -178,7 +178,8 @@ fn a_bad_canary_without_a_way_back_pauses_the_update() {
     let mut web = waiting();
     let mut service = (*web.world.service(web.id)).clone();
     service.previous_spec = None;
-    web.world.apply(&[crate::change::Change::update(service)]);
+    web.world
+        .apply(&[crate::store::change::Change::update(service)]);
 
     let mut load = Load::with_requests(100);
     load.broken = Some("web:2");

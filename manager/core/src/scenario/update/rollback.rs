@@ -96,7 +96,7 @@ fn without_a_previous_spec_rollback_is_a_pause() {
     world.update(web, |spec| image(spec, "web:2"));
     let mut service = (*world.service(web)).clone();
     service.previous_spec = None;
-    world.apply(&[crate::change::Change::update(service)]);
+    world.apply(&[crate::store::change::Change::update(service)]);
     world.run();
     assert_eq!(world.update_state(web), "paused");
 }

@@ -34,7 +34,7 @@ use shoal_proto::subnets::Subnet;
 use shoal_proto::time::Timestamp;
 
 use super::Restrict;
-use crate::change::Object;
+use crate::store::change::Object;
 
 fn cluster() -> Object {
     let mut cluster = Cluster::default();

@@ -15,7 +15,7 @@ use shoal_proto::stack::Stack;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::MountSet;
 
-use crate::change::{Change, Object};
+use crate::store::change::{Change, Object};
 
 /// A stored value with fields that lower levels lack.
 pub trait Restrict {

@@ -6,7 +6,7 @@ use shoal_proto::spec::RegistryAuth;
 use shoal_proto::time::Timestamp;
 
 use super::*;
-use crate::change::ServicePatch;
+use crate::store::change::ServicePatch;
 use crate::store::tests::{apply, service};
 
 /// A node with a container runtime of its own and a service with credentials, as release 485eb5d and this one

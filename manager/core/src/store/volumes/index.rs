@@ -9,8 +9,8 @@ use shoal_proto::id::{NodeId, ServiceId, VolumeId};
 use shoal_proto::object::{Service, Volume};
 use shoal_proto::spec::MountKind;
 
-use crate::change::Object;
 use crate::store::Store;
+use crate::store::change::Object;
 
 const FIRST: VolumeId = VolumeId::from_bits(0);
 const LAST: VolumeId = VolumeId::from_bits(u128::MAX);

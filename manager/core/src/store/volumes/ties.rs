@@ -13,8 +13,8 @@ use shoal_proto::spec::{Availability, ContainerSpec, Mount, ServiceSpec, VolumeA
 use shoal_proto::template::Values;
 use shoal_proto::volume::Storage;
 
-use crate::constraint::all_match;
 use crate::store::Store;
+use crate::store::constraint::all_match;
 
 #[derive(Debug, Clone)]
 pub struct Ties<'a> {

@@ -10,9 +10,9 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Storage;
 
 use super::{may_be_tied, setback};
-use crate::constraint::all_match;
-use crate::plan::SlotKey;
 use crate::store::Store;
+use crate::store::constraint::all_match;
+use crate::store::plan::SlotKey;
 use crate::volumes::services;
 use crate::volumes::slots::is_surplus;
 

@@ -1,0 +1,48 @@
+//! Decides when backups and standby copies are due, where the copies lie, and which backups stay.
+//!
+//! ## Design notes
+//! `deploy/operations/src/backups.rs` carries these decisions out on the leader, and notes each result in the store.
+//! A run is due until such a note exists, so a change of the leader loses none.
+
+pub mod due;
+pub(crate) mod records;
+pub mod restore;
+pub mod retention;
+mod standbys;
+mod subject;
+
+use shoal_proto::backup::Target;
+use shoal_proto::error::Failure;
+use shoal_proto::time::Timestamp;
+
+pub use self::subject::{Data, Subject, backed_up_at};
+use crate::store::Store;
+use crate::store::calendar::Calendar;
+use crate::store::change::Change;
+
+/// Returns the changes that keep the records and the standby nodes up to date; none if they are.
+pub fn review(store: &Store, now: Timestamp) -> Vec<Change> {
+    let subjects = Subject::all(store);
+    let mut changes = records::review(store, &subjects, now);
+    changes.extend(standbys::review(store, &subjects, now));
+    changes
+}
+
+/// Fails while the cluster must change no backup.
+pub fn check_confirmed(store: &Store) -> Result<(), Failure> {
+    if store.is_unconfirmed() {
+        return Err(Failure::conflict(
+            "this cluster was restored, and changes no backup until `shoal swarm restore --confirm` says that it is \
+             no rehearsal",
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) fn calendar(cron: &str, target: &Target, setting: &str) -> Result<Calendar, Failure> {
+    let zone = target
+        .time_zone
+        .as_deref()
+        .map(|zone| (zone, "--time-zone"));
+    Calendar::new((cron, setting), zone)
+}

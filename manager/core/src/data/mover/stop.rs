@@ -1,0 +1,82 @@
+//! Stops the tasks of a group for the last pass.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
+use shoal_proto::rollout::{Move, MoveReason};
+use shoal_proto::task_state::TaskState;
+
+use super::Mover;
+use crate::services::rollout::Turns;
+use crate::slot::{Freshness, Origin, Source, fill, is_runnable};
+use crate::volumes::moves::{Group, Member};
+
+impl Mover<'_, '_> {
+    /// Returns whether all services can spare the group's tasks now.
+    pub(super) fn may_stop(&mut self, group: &Group<'_>, to: NodeId) -> bool {
+        let mut services = group
+            .members
+            .chunk_by(|a, b| a.key.service == b.key.service);
+        group.outsiders.iter().all(|task| self.is_held_up(task, to))
+            && services.all(|slots| self.can_spare(slots))
+    }
+
+    /// Returns whether an outsider cannot leave before the volumes, because a replacement waits for them on the target.
+    fn is_held_up(&self, task: &Task, to: NodeId) -> bool {
+        let service = self.store.service(task.service_id);
+        let mut on_target = self.store.tasks_of_service_on(task.service_id, to);
+        service.is_some_and(|service| !service.spec.mode.is_job())
+            && on_target.any(|next| is_runnable(next) && next.status.state < TaskState::Running)
+    }
+
+    /// A job would lose its work, so it finishes first.
+    fn can_spare(&mut self, slots: &[Member<'_>]) -> bool {
+        let service = slots[0].service;
+        if !slots
+            .iter()
+            .flat_map(Member::placed)
+            .any(|task| is_runnable(task))
+        {
+            return true;
+        }
+        if service.spec.mode.is_job() {
+            return false;
+        }
+
+        let turns = self
+            .turns
+            .entry(service.id)
+            .or_insert_with(|| Turns::of(self.draft, service));
+        turns.allows(&BTreeSet::from_iter(slots.iter().map(|member| member.key)))
+    }
+
+    /// Gives each slot a successor, whatever its restart policy is. The waiting task of an update serves as one.
+    pub(super) fn stop_tasks(&mut self, group: &Group<'_>) {
+        for task in group.outsiders.iter().filter(|task| is_runnable(task)) {
+            self.draft.set_desired(task, TaskState::Shutdown);
+        }
+        for member in &group.members {
+            let Member { service, key, .. } = *member;
+            if let Some(old) = member
+                .leading()
+                .filter(|task| task.node_id.is_some() && !service.spec.mode.is_job())
+            {
+                let origin = Origin::Move {
+                    // Older nodes can decode no further reason.
+                    purpose: Move {
+                        from: old.id,
+                        reason: MoveReason::Drain,
+                    },
+                    source: Source::like(self.store, &mut Freshness::new(service), old),
+                    crash_streak: 0,
+                };
+                fill(self.draft, service, key, &[], TaskState::Ready, origin);
+            }
+            for task in member.placed().filter(|task| is_runnable(task)) {
+                self.draft.set_desired(task, TaskState::Shutdown);
+                self.turns.remove(&service.id);
+            }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The state of a host's certificate, and its explanation for users.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::certificate::{AcmeSpec, Setback};
+use shoal_proto::route::{Route, is_local};
+use shoal_proto::spec::ServiceSpec;
+use shoal_proto::time::Timestamp;
+
+use super::limits::{Budget, Exhausted, NEW_HOSTS_OF_DOMAIN, ORDERS_IN_PERIOD, ORDERS_OF_HOST};
+use super::wait::{self, Hold};
+use crate::network::routes::{Issuer, issuer};
+use crate::store::Store;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    pub state: State,
+    /// `own`, `cluster`, or the host of the ACME directory.
+    pub issuer: String,
+    /// Zero if unknown.
+    pub not_after: Timestamp,
+    /// Zero if the cluster has no certificate to renew.
+    pub renew_at: Timestamp,
+    /// The cause and the next step, as text for users that names the host; empty if all is well.
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// The certificate comes from secrets of a service.
+    Own,
+    Valid,
+    /// The first certificate of the chosen authority is on its way.
+    Pending,
+    NeedsTerms,
+    /// The last attempt has failed. An older certificate may still be valid.
+    Failing,
+    Expired,
+}
+
+impl State {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Own => "own",
+            Self::Valid => "valid",
+            Self::Pending => "pending",
+            Self::NeedsTerms => "needs-terms",
+            Self::Failing => "failing",
+            Self::Expired => "expired",
+        }
+    }
+
+    pub const fn needs_a_person(self) -> bool {
+        matches!(self, Self::NeedsTerms | Self::Failing | Self::Expired)
+    }
+}
+
+/// Returns `None` if the host has no route for HTTPS. This crate cannot read own certificates, so they have no times.
+pub fn status(store: &Store, host: &str, now: Timestamp) -> Option<Status> {
+    let source = issuer(store, host)?;
+    let record = store.certificate(host);
+    let issued = record.and_then(|record| record.issued.as_ref());
+    let issued = issued.filter(|_| !matches!(source, Issuer::Own(..)));
+    let chosen = store.routing().acme.directory();
+
+    let (issuer, (state, cause)) = match source {
+        Issuer::Own(..) => ("own", (State::Own, String::new())),
+        Issuer::Local if issued.is_some() => ("cluster", (State::Valid, String::new())),
+        Issuer::Local => ("cluster", (State::Pending, "the leader signs one".into())),
+        Issuer::Acme => {
+            let directory = issued.map_or(chosen, |issued| &issued.directory);
+            (host_of(directory), of_acme(store, host, now))
+        }
+    };
+
+    let is_expired = issued.is_some_and(|issued| issued.not_after <= now);
+    let lead = match issued {
+        None => format!("{host} has no certificate"),
+        Some(one) if is_expired => {
+            format!("the certificate of {host} expired at {}", one.not_after)
+        }
+        Some(one) => format!("the certificate of {host} ends at {}", one.not_after),
+    };
+    Some(Status {
+        state: if is_expired { State::Expired } else { state },
+        issuer: issuer.to_owned(),
+        not_after: issued.map_or(Timestamp::ZERO, |issued| issued.not_after),
+        renew_at: issued.map_or(Timestamp::ZERO, |issued| issued.renew_at),
+        message: match cause.is_empty() {
+            true if is_expired => lead,
+            true => cause,
+            false => format!("{lead}: {cause}"),
+        },
+    })
+}
+
+/// Returns the hosts of a service that have HTTPS, each once, with their states.
+pub fn of_spec<'a>(
+    store: &'a Store,
+    spec: &'a ServiceSpec,
+    now: Timestamp,
+) -> impl Iterator<Item = (&'a str, Status)> {
+    let encrypted = spec.routes.iter().filter(|route| !route.is_plain);
+    let hosts = BTreeSet::from_iter(encrypted.flat_map(Route::hosts)).into_iter();
+    hosts.filter_map(move |host| Some((host, status(store, host, now)?)))
+}
+
+/// Tells how to agree to the authority's terms, if a route of the spec waits for that. The spec need not be stored.
+pub fn warnings(store: &Store, spec: &ServiceSpec) -> Vec<String> {
+    let has_own = |host: &str| {
+        let stored = store.routes_of_host(host);
+        let others = stored.filter(|(service, _)| service.spec.name != spec.name);
+        let mut routes = spec.routes.iter().chain(others.map(|(_, route)| route));
+        routes.any(|route| route.certificate.is_some() && route.hosts().any(|one| one == host))
+    };
+    let acme = &store.routing().acme;
+    let encrypted = spec.routes.iter().filter(|route| !route.is_plain);
+    let mut hosts = encrypted.flat_map(Route::hosts);
+    let waiting = hosts.find(|host| !acme.agrees_to_terms && !is_local(host) && !has_own(host));
+    Vec::from_iter(waiting.map(|host| format!("{host} gets no certificate: {}", terms(acme))))
+}
+
+fn host_of(url: &str) -> &str {
+    let rest = url.strip_prefix("https://").unwrap_or(url);
+    rest.split('/').next().unwrap_or(rest)
+}
+
+fn terms(acme: &AcmeSpec) -> String {
+    let directory = acme.directory();
+    let place = match host_of(directory).ends_with(".letsencrypt.org") {
+        true => "of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
+        false => format!("of the authority (see termsOfService in {directory})"),
+    };
+    format!("an admin has to agree to the terms {place} with `shoal swarm update --acme-agree`")
+}
+
+/// Returns the state, apart from the expiry, and its cause.
+fn of_acme(store: &Store, host: &str, now: Timestamp) -> (State, String) {
+    let acme = &store.routing().acme;
+    let hold = Hold::of(store);
+    if hold == Some(Hold::Terms) {
+        return (State::NeedsTerms, terms(acme));
+    }
+    if !wait::needs_order(store, host, now) {
+        return (State::Valid, String::new());
+    }
+
+    let issued = store.certificate(host).and_then(|one| one.issued.as_ref());
+    let state = match issued.is_some_and(|issued| issued.directory == acme.directory()) {
+        true => State::Valid,
+        false => State::Pending,
+    };
+    let next = wait::next_attempt_at(store, host);
+    let cause = match (hold, wait::failure(store, host)) {
+        (Some(Hold::Unconfirmed), _) => {
+            "a restored cluster orders none until `shoal swarm restore --confirm`".to_owned()
+        }
+        (Some(_), _) => "no node that serves routes is ready; see `shoal node ls`".to_owned(),
+        (None, Some(failure)) => return (State::Failing, explain(failure, host, next, now)),
+        (None, None) if now < next => format!(
+            "it had {ORDERS_OF_HOST} orders within an hour; the next begins at {}",
+            next.whole_seconds()
+        ),
+        (None, None) => progress(store, host, now),
+    };
+    (state, cause)
+}
+
+fn explain(failure: &Setback, host: &str, next: Timestamp, now: Timestamp) -> String {
+    let mut parts = vec![match failure.is_of_account {
+        true => format!("the cluster has no account: {}", failure.message),
+        false => failure.message.clone(),
+    }];
+    if !failure.hint.is_empty() {
+        parts.push(format!("seen from the leader, {}", failure.hint));
+    }
+    parts.push(match now < next {
+        true => format!(
+            "remove the cause, and run `shoal route retry {host}` or wait until {}",
+            next.whole_seconds()
+        ),
+        false => "the next attempt is due".to_owned(),
+    });
+    parts.join("; ")
+}
+
+fn progress(store: &Store, host: &str, now: Timestamp) -> String {
+    let exhausted = match wait::has_open_order(store, host) {
+        true => None,
+        false => Budget::read(store, now).exhausted(host),
+    };
+    match exhausted {
+        None => {
+            let authority = host_of(store.routing().acme.directory());
+            format!("a new one is being ordered from {authority}")
+        }
+        Some(Exhausted::Orders) => {
+            format!("it waits, because the cluster sends {ORDERS_IN_PERIOD} orders in three hours")
+        }
+        Some(Exhausted::Domain(domain)) => format!(
+            "it waits, because Let's Encrypt takes {NEW_HOSTS_OF_DOMAIN} new hosts of {domain} a \
+             week; an own certificate for *.{domain} needs no order"
+        ),
+    }
+}

@@ -1,0 +1,300 @@
+//! Tests of the requests for encryption, and of the peers that each node gets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
+use shoal_proto::control::ControlRequest;
+use shoal_proto::encryption::DEFAULT_PORT;
+use shoal_proto::host_network::HostNetwork;
+use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::spec::{PortConfig, ServiceSpec};
+
+use super::*;
+use crate::dispatch::{Hub, full};
+use crate::network::hosts::problems;
+use crate::testing::{World, attachable, global, joining, on, port, replicated, with_task};
+
+fn encrypted(name: &str) -> NetworkSpec {
+    NetworkSpec {
+        driver_options: [(OPTION.to_owned(), String::new())].into(),
+        ..attachable(name)
+    }
+}
+
+fn report_key(world: &mut World, node: u128, key: u8) {
+    world.change_node(node, |node| {
+        node.description.as_mut().unwrap().host_network = Some(Arc::new(HostNetwork {
+            tunnel_key: Some([key; 32]),
+            ..HostNetwork::default()
+        }));
+    });
+}
+
+fn set_level(world: &mut World, node: u128, level: u32) {
+    world.change_node(node, |node| {
+        node.description.as_mut().unwrap().level = level
+    });
+}
+
+fn change(world: &mut World, change: impl FnOnce(&mut EncryptionSpec)) -> Result<(), Failure> {
+    let cluster = world.store.cluster().unwrap();
+    let mut spec = cluster.spec.clone();
+    change(&mut spec.encryption);
+    let request = ControlRequest::UpdateCluster {
+        version: cluster.meta.version,
+        spec: Box::new(spec),
+        rotate_worker_token: false,
+        rotate_manager_token: false,
+        rotate_unlock_key: false,
+        root: None,
+    };
+    world.request(request).map(drop)
+}
+
+fn publishing(port: PortConfig) -> ServiceSpec {
+    let mut spec = global("public");
+    spec.endpoint.ports = vec![port];
+    spec
+}
+
+fn pinned(world: &mut World, network: NetworkId, node: u128, replicas: u64) -> ServiceId {
+    world.create(with_task(
+        replicated(&format!("on{node}"), replicas),
+        |task| {
+            task.placement.constraints = vec![format!("node.hostname==n{node}")];
+            task.networks = vec![on(network)];
+        },
+    ))
+}
+
+/// The copies that the nodes keep of their assignments.
+struct Copies {
+    hub: Hub,
+    items: BTreeMap<NodeId, BTreeMap<AssignmentKey, AssignmentItem>>,
+}
+
+impl Copies {
+    fn of(world: &World) -> Self {
+        let mut copies = Self {
+            hub: Hub::new(world.store.clone()),
+            items: BTreeMap::new(),
+        };
+        for node in world.store.nodes() {
+            let set = copies.hub.attach(node.id).decoded();
+            copies.apply(node.id, set);
+        }
+        copies
+    }
+
+    fn apply(&mut self, node: NodeId, set: AssignmentSet) {
+        let items = self.items.entry(node).or_default();
+        items.retain(|key, _| !set.complete && !set.remove.contains(key));
+        items.extend(set.put.into_iter().map(|item| (item.key(), item)));
+    }
+
+    /// Delivers the differences, and checks that they lead to the complete sets. Returns the number of items sent.
+    fn follow(&mut self, world: &mut World) -> usize {
+        world.run();
+        let mut count = 0;
+        for (node, message) in self.hub.advance(&world.store) {
+            count += message.put_count();
+            self.apply(node, message.decoded());
+        }
+
+        let of_networks = |item: &&AssignmentItem| !matches!(item, AssignmentItem::Task(_));
+        for node in world.store.nodes() {
+            let mut whole = full(&world.store, node.id).put;
+            whole.sort_by_key(AssignmentItem::key);
+            let kept = Vec::from_iter(self.items[&node.id].values().filter(of_networks));
+            assert_eq!(kept, Vec::from_iter(whole.iter().filter(of_networks)));
+        }
+        count
+    }
+
+    fn of_node(&self, node: u128) -> impl Iterator<Item = &AssignmentItem> {
+        self.items[&NodeId::from_bits(node)].values()
+    }
+
+    /// Returns the number and the first byte of the key of each peer.
+    fn peers(&self, node: u128) -> Vec<(u128, u8)> {
+        let peers = self.of_node(node).filter_map(|item| match item {
+            AssignmentItem::Peer(peer) => Some((peer.node.bits(), peer.end.key[0])),
+            _ => None,
+        });
+        peers.collect()
+    }
+}
+
+#[test]
+fn nodes_know_the_peers_of_their_encrypted_networks_only() {
+    let mut world = World::new(4);
+    let network = world.create_network(encrypted("closed"));
+    let mut copies = Copies::of(&world);
+    pinned(&mut world, network, 1, 20);
+    let second = pinned(&mut world, network, 2, 20);
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(1), []);
+
+    for node in 1..=4 {
+        report_key(&mut world, node, u8::try_from(node).unwrap());
+    }
+    world.attach(3, joining("closed", "guest")).unwrap();
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(1), [(1, 1), (2, 2), (3, 3)]);
+    assert_eq!(copies.peers(4), []);
+
+    // Each of the three nodes gets one item, however many tasks there are.
+    change(&mut world, |spec| spec.tunnel.key_generation = 7).unwrap();
+    assert_eq!(copies.follow(&mut world), 3);
+    report_key(&mut world, 2, 22);
+    assert_eq!(copies.follow(&mut world), 3);
+    assert_eq!(copies.peers(1), [(1, 1), (2, 22), (3, 3)]);
+
+    world.remove(second);
+    let id = NodeId::from_bits(3);
+    world
+        .request(ControlRequest::RemoveNode { id, force: true })
+        .unwrap();
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(1), [(1, 1)]);
+}
+
+#[test]
+fn a_node_cannot_take_the_key_or_the_address_of_another() {
+    let mut world = World::new(1);
+    // The search for an address begins at the same place for both ids.
+    let other = (1 << 22) - 1;
+    world.add_node(other);
+    let node = |world: &World, id| Arc::clone(world.store.node(NodeId::from_bits(id)).unwrap());
+
+    report_key(&mut world, 1, 1);
+    let first = node(&world, 1).tunnel.unwrap();
+    report_key(&mut world, other, 1);
+    assert_eq!(node(&world, other).tunnel, None);
+    assert_eq!(
+        problems(&world.store, &node(&world, other))[0].kind,
+        "encryption"
+    );
+
+    report_key(&mut world, other, 2);
+    let second = node(&world, other).tunnel.unwrap();
+    assert_ne!(second.address, first.address);
+    report_key(&mut world, other, 1);
+    assert_eq!(node(&world, other).tunnel, Some(second));
+    assert_eq!(node(&world, 1).tunnel, Some(first));
+
+    report_key(&mut world, 1, 3);
+    assert_eq!(node(&world, 1).tunnel.unwrap().address, first.address);
+    crate::store::check_indexes(&world.store);
+}
+
+#[test]
+fn the_setting_covers_the_mesh_and_is_refused_while_a_node_is_too_old() {
+    let mut world = World::new(2);
+    world.create(publishing(port(8080, 80)));
+    report_key(&mut world, 1, 1);
+    set_level(&mut world, 2, 2);
+    let mut copies = Copies::of(&world);
+    copies.follow(&mut world);
+    let refusal = change(&mut world, |spec| spec.covers_all = true).unwrap_err();
+    assert!(refusal.message.contains("node n2 is too old"), "{refusal}");
+
+    set_level(&mut world, 2, 3);
+    report_key(&mut world, 2, 2);
+    change(&mut world, |spec| spec.covers_all = true).unwrap();
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(2), [(1, 1), (2, 2)]);
+
+    change(&mut world, |spec| spec.covers_all = false).unwrap();
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(2), []);
+}
+
+#[test]
+fn an_old_node_that_joins_later_gets_nothing_encrypted_until_its_upgrade() {
+    let mut world = World::new(1);
+    change(&mut world, |spec| spec.covers_all = true).unwrap();
+    world.create_network(attachable("closed"));
+    let service = world.create(publishing(port(8080, 80)));
+    let old = world.add_node(2);
+    set_level(&mut world, 2, 2);
+    let mut copies = Copies::of(&world);
+    copies.follow(&mut world);
+    report_key(&mut world, 1, 1);
+    copies.follow(&mut world);
+
+    assert_eq!(copies.of_node(2).count(), 0);
+    assert_eq!(world.running(service).len(), 1);
+    let refusal = world.attach(2, joining("closed", "guest")).unwrap_err();
+    assert!(
+        refusal
+            .message
+            .contains("newer release of Shoal on node n2"),
+        "{refusal}"
+    );
+    assert_eq!(
+        problems(&world.store, world.store.node(old).unwrap()).len(),
+        1
+    );
+
+    set_level(&mut world, 2, 3);
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(2), [(1, 1)]);
+    assert_eq!(world.running(service).len(), 2);
+}
+
+#[test]
+fn encryption_needs_its_level() {
+    let mut world = World::with_level(1, 2);
+    let refusal = check_network(&encrypted("closed"), &world.store).unwrap_err();
+    assert!(refusal.message.contains("needs level 3"), "{refusal}");
+    assert!(change(&mut world, |spec| spec.covers_all = true).is_err());
+}
+
+#[test]
+fn services_and_the_tunnel_never_share_a_port() {
+    let udp = |number| PortConfig {
+        protocol: Protocol::Udp,
+        ..port(number, 53)
+    };
+    let mut world = World::new(1);
+    world.create(publishing(udp(DEFAULT_PORT)));
+    let refusal = check_network(&encrypted("closed"), &world.store).unwrap_err();
+    assert!(refusal.message.contains("service public"), "{refusal}");
+    assert!(change(&mut world, |spec| spec.covers_all = true).is_err());
+    assert!(change(&mut world, |spec| spec.tunnel.port = 4789).is_err());
+
+    change(&mut world, |spec| spec.tunnel.port = 5000).unwrap();
+    world.create_network(encrypted("closed"));
+    let refusal =
+        crate::services::validate::service(&publishing(udp(5000)), &world.store).unwrap_err();
+    assert!(refusal.message.contains("encrypted networks"), "{refusal}");
+}
+
+#[test]
+fn the_mtu_of_a_path_leaves_room_for_all_headers() {
+    let mut world = World::new(1);
+    let mut spec = attachable("narrow");
+    spec.driver_options = [("com.docker.network.driver.mtu".into(), "1400".into())].into();
+    spec.mtu_is_of_path = true;
+    world.create_network(spec);
+    world.run();
+    world.attach(1, joining("narrow", "guest")).unwrap();
+    let mut copies = Copies::of(&world);
+    let mut mtu = |world: &mut World| {
+        copies.follow(world);
+        copies.of_node(1).find_map(|item| match item {
+            AssignmentItem::Network(record) => Some(record.mtu),
+            _ => None,
+        })
+    };
+
+    assert_eq!(mtu(&mut world), Some(1350));
+    change(&mut world, |spec| spec.covers_all = true).unwrap();
+    assert_eq!(mtu(&mut world), Some(1290));
+    world.change_node(1, |node| {
+        node.description.as_mut().unwrap().data_path_addr = "2001:db8::1".parse().ok();
+    });
+    assert_eq!(mtu(&mut world), Some(1270));
+}

@@ -1,0 +1,85 @@
+//! Tells which nodes serve routes, and where the certificate of a host comes from.
+//!
+//! ## Design notes
+//! Routed tasks are on the routing mesh, whose endpoints every node has. So the record of a route names no tasks.
+
+use std::sync::Arc;
+
+use shoal_proto::certificate::{KeyPair, Private};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Node, Secret, Service};
+use shoal_proto::route::{OwnCertificate, is_local};
+use shoal_proto::spec::{SecretReference, ServiceSpec};
+use shoal_proto::text::mend_pem;
+
+use crate::store::Store;
+use crate::store::constraint;
+
+/// The origin of a host's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Issuer<'a> {
+    /// Secrets of this service.
+    Own(&'a Arc<Service>, &'a OwnCertificate),
+    /// The cluster's own CA.
+    Local,
+    Acme,
+}
+
+/// Returns whether a node opens the ports 80 and 443 while routes exist.
+pub fn serves(store: &Store, node: &Node) -> bool {
+    node.supports(Feature::Routes) && constraint::all_match(&store.routing().nodes, node)
+}
+
+/// Returns `None` if the host has no route for HTTPS. An own certificate of one route covers all routes of its host.
+pub fn issuer<'a>(store: &'a Store, host: &'a str) -> Option<Issuer<'a>> {
+    let mut found = None;
+    for (service, route) in store.routes_of_host(host) {
+        match &route.certificate {
+            Some(own) => return Some(Issuer::Own(service, own)),
+            None if route.is_plain => {}
+            None if is_local(host) => found = Some(Issuer::Local),
+            None => found = Some(Issuer::Acme),
+        }
+    }
+    found
+}
+
+/// Returns the certificate that the nodes present for a host.
+pub fn presented(store: &Store, host: &str) -> Option<KeyPair> {
+    if let Issuer::Own(service, own) = issuer(store, host)? {
+        return own_pair(store, &service.spec, own);
+    }
+
+    // A host that has given up its own certificate keeps it until the first order has ended.
+    let former = || {
+        store.routes_of_host(host).find_map(|(service, _)| {
+            let spec = service.previous_spec.as_ref()?;
+            let mut routes = spec.routes.iter();
+            let route = routes.find(|route| {
+                route.certificate.is_some() && route.hosts().any(|own| own == host)
+            })?;
+            own_pair(store, spec, route.certificate.as_ref()?)
+        })
+    };
+    let issued = store.certificate(host).and_then(|one| one.issued.as_ref());
+    issued.map(|issued| issued.pair.clone()).or_else(former)
+}
+
+fn own_pair(store: &Store, spec: &ServiceSpec, own: &OwnCertificate) -> Option<KeyPair> {
+    let text = |name: &str| {
+        let secret: &Secret = store.secret(secret_named(spec, name)?.id)?;
+        let text = String::from_utf8_lossy(&secret.spec.data);
+        Some(Private(mend_pem(&text)))
+    };
+    Some(KeyPair {
+        chain: text(&own.chain)?,
+        key: text(&own.key)?,
+    })
+}
+
+/// Returns the secret that an option of a route names. A stack gives its secrets longer names, but keeps their targets.
+pub fn secret_named<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a SecretReference> {
+    let secrets = || spec.task.container.secrets.iter();
+    let by_target = secrets().find(|secret| secret.target.name == name);
+    by_target.or_else(|| secrets().find(|secret| secret.name == name))
+}

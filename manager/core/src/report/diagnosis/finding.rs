@@ -1,0 +1,211 @@
+//! One reason why a service is not as wanted.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use shoal_proto::object::Task;
+
+use crate::report::health::{BackupTrouble, DataFault, DataTrouble};
+use crate::scheduler::Exclusion;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    Problem,
+    /// Time alone may end the situation.
+    Waiting,
+    /// The service is as wanted nevertheless.
+    Note,
+}
+
+impl Severity {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Waiting => "waiting",
+            Self::Note => "note",
+        }
+    }
+}
+
+/// Findings of one severity have this order: the whole service, failures of tasks, and their consequences.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    DataLeft,
+    VolumeMove,
+    JobFailed,
+    JobStuck,
+    UpdatePaused,
+    RolledBack,
+    Canary,
+    Updating,
+    OutOfMemory,
+    Unhealthy,
+    MissingImage,
+    Rejected,
+    Crashed,
+    Exited,
+    NodeDown,
+    NoRestart,
+    Volume,
+    Blocked,
+    NoNode,
+    RestartDelay,
+    NotHealthyYet,
+    Starting,
+    Port,
+    DiskPressure,
+    Backup,
+    Certificate,
+}
+
+impl Kind {
+    /// Returns the name for scripts, which `docs/operate/troubleshooting.md` explains.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::DataLeft => "data-left",
+            Self::Backup => "backup",
+            Self::Certificate => "certificate",
+            Self::VolumeMove => "volume-move",
+            Self::Volume => "volume",
+            Self::JobFailed => "job-failed",
+            Self::JobStuck => "job-stuck",
+            Self::UpdatePaused => "update-paused",
+            Self::RolledBack => "rolled-back",
+            Self::Canary => "canary",
+            Self::Updating => "updating",
+            Self::OutOfMemory => "out-of-memory",
+            Self::Unhealthy => "unhealthy",
+            Self::MissingImage => "missing-image",
+            Self::Rejected => "rejected",
+            Self::Crashed => "crashed",
+            Self::Exited => "exited",
+            Self::NodeDown => "node-down",
+            Self::NoRestart => "no-restart",
+            Self::Blocked => "blocked",
+            Self::NoNode => "no-node",
+            Self::RestartDelay => "restart-delay",
+            Self::NotHealthyYet => "not-healthy-yet",
+            Self::Starting => "starting",
+            Self::Port => "port",
+            Self::DiskPressure => "disk-pressure",
+        }
+    }
+
+    /// Returns whether the output of the container can tell more.
+    pub const fn has_evidence(self) -> bool {
+        self.is_about_health() || matches!(self, Self::OutOfMemory | Self::Crashed | Self::Exited)
+    }
+
+    pub const fn is_about_health(self) -> bool {
+        matches!(self, Self::Unhealthy | Self::NotHealthyYet)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Finding {
+    pub severity: Severity,
+    pub kind: Kind,
+    /// Names neither a task nor a time, so that slots can share the finding.
+    pub message: String,
+    /// What happens next to the first task, or what the operator can do; may be empty.
+    pub advice: String,
+    /// A task of each affected slot; empty if the finding is about the whole service.
+    pub tasks: Vec<Arc<Task>>,
+    pub exclusions: Vec<Exclusion>,
+}
+
+impl Finding {
+    pub fn problem(kind: Kind, message: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Problem,
+            kind,
+            message: message.into(),
+            advice: String::new(),
+            tasks: Vec::new(),
+            exclusions: Vec::new(),
+        }
+    }
+
+    pub(super) fn waiting(kind: Kind, message: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Waiting,
+            ..Self::problem(kind, message)
+        }
+    }
+
+    pub(super) fn note(kind: Kind, message: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Note,
+            ..Self::problem(kind, message)
+        }
+    }
+
+    pub(super) fn about(mut self, task: &Arc<Task>) -> Self {
+        self.tasks.push(Arc::clone(task));
+        self
+    }
+
+    pub(super) fn advise(mut self, advice: impl Into<String>) -> Self {
+        self.advice = advice.into();
+        self
+    }
+
+    pub(super) fn is_note(&self) -> bool {
+        self.severity == Severity::Note
+    }
+}
+
+impl From<BackupTrouble> for Finding {
+    fn from(trouble: BackupTrouble) -> Self {
+        let advice = format!("remove the cause; the next step is `{}`", trouble.command);
+        Self::problem(Kind::Backup, trouble.message).advise(advice)
+    }
+}
+
+impl From<DataTrouble<'_>> for Finding {
+    fn from(trouble: DataTrouble<'_>) -> Self {
+        let kind = match trouble.fault {
+            DataFault::Left => Kind::DataLeft,
+            DataFault::Awaited => Kind::Volume,
+            DataFault::Unmoved => Kind::VolumeMove,
+        };
+        Self::problem(kind, trouble.message).advise(trouble.advice)
+    }
+}
+
+/// Joins equal findings of several slots, and sorts the result.
+pub(super) fn merge(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut groups = BTreeMap::new();
+    for finding in findings {
+        // Tasks with different specs may fail different filters.
+        let unplaced = finding
+            .tasks
+            .first()
+            .filter(|_| finding.kind == Kind::NoNode);
+        let spec_version = unplaced.map(|task| task.spec_version);
+
+        match groups.entry((
+            finding.severity,
+            finding.kind,
+            finding.message.clone(),
+            spec_version,
+        )) {
+            Entry::Vacant(group) => {
+                group.insert(finding);
+            }
+            Entry::Occupied(mut group) => group.get_mut().tasks.extend(finding.tasks),
+        }
+    }
+
+    let mut merged = Vec::from_iter(groups.into_values());
+    for finding in &mut merged {
+        finding
+            .tasks
+            .sort_by_key(|task| (task.slot(), Reverse(task.ended_at)));
+        finding.tasks.dedup_by_key(|task| task.slot());
+    }
+    merged.sort_by_key(|finding| (finding.severity, finding.kind, Reverse(finding.tasks.len())));
+    merged
+}

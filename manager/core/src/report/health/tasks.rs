@@ -1,0 +1,184 @@
+//! Decides whether the tasks of a service need a person, or only time.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_proto::cause::Cause;
+use shoal_proto::object::{Service, Slot, Task, UpdateState};
+use shoal_proto::spec::ServiceMode;
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use super::TaskCounts;
+use super::slot::{SlotState, judge};
+use crate::services::update::blocked_task;
+use crate::slot::{Eligible, is_runnable, tasks_in};
+use crate::store::Store;
+use crate::store::plan::SlotKey;
+use crate::volumes::moves::awaits_move;
+
+/// Time for which a task may stay in one state before its start.
+const PATIENCE: Duration = Duration::from_mins(2);
+/// The same for a pull, and for a start beyond the times of its health check. The node reports their failures.
+const NODE_PATIENCE: Duration = Duration::from_mins(15);
+/// Time in which the leader creates the tasks of a changed service.
+const PLAN_PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskFault {
+    Looping,
+    /// Tasks are missing, and not merely starting.
+    Missing,
+    StuckUpdate,
+}
+
+#[derive(Debug, Default)]
+pub struct TaskHealth {
+    pub running: u64,
+    /// Number of tasks that should run now. Slots that are done do not count, and given up ones do.
+    pub needed: u64,
+    /// The slots whose program has done its work.
+    pub done: BTreeSet<Slot>,
+    pub fault: Option<TaskFault>,
+    /// The newest task that explains a fault.
+    pub(super) culprit: Option<Arc<Task>>,
+}
+
+impl TaskHealth {
+    /// Jobs have [`JobTrouble`](super::JobTrouble) instead.
+    pub fn of(store: &Store, service: &Arc<Service>, now: Timestamp) -> Self {
+        let mode = service.spec.mode;
+        if mode.is_job() || mode == (ServiceMode::Replicated { replicas: 0 }) {
+            return Self::default();
+        }
+
+        let counts = TaskCounts::of(store, service);
+        let mut health = Self {
+            running: counts.running,
+            needed: counts.desired,
+            ..Self::default()
+        };
+        let mut is_looping = false;
+        // A global service keeps old tasks on the nodes that it has left.
+        let eligible = LazyCell::new(|| Eligible::new(service));
+        let is_kept = |node| eligible.keeps(store.node(node).map(Arc::as_ref));
+        let slots = BTreeSet::from_iter(store.notable_tasks(service.id).map(|task| task.slot()));
+        for slot in slots
+            .into_iter()
+            .filter(|slot| slot.node().is_none_or(is_kept))
+        {
+            is_looping |= health.add(store, service, slot, now) == SlotState::Looping;
+        }
+
+        health.fault = if is_looping {
+            Some(TaskFault::Looping)
+        } else if let Some(task) = blocked_task(store, service).filter(|_| health.running > 0) {
+            health.culprit = Some(Arc::clone(task));
+            Some(TaskFault::StuckUpdate)
+        } else {
+            health.shortage(store, service, now)
+        };
+        health
+    }
+
+    fn add(
+        &mut self,
+        store: &Store,
+        service: &Arc<Service>,
+        slot: Slot,
+        now: Timestamp,
+    ) -> SlotState {
+        let key = SlotKey {
+            service: service.id,
+            slot,
+        };
+        let tasks = tasks_in(store, key);
+        let is_counted = slot.node().is_none() || tasks.iter().any(|task| is_runnable(task));
+        let (state, task) = judge(store, service, &tasks, now);
+        if state == SlotState::Done {
+            self.done.insert(slot);
+            self.needed = self.needed.saturating_sub(is_counted.into());
+        } else if state != SlotState::Well {
+            self.needed += u64::from(!is_counted);
+            let both = self.culprit.iter().chain(task);
+            self.culprit = both.max_by_key(|task| task.meta.created_at).cloned();
+        }
+        state
+    }
+
+    /// Explains the fault.
+    pub fn reason(&self) -> &str {
+        match (&self.culprit, self.fault) {
+            (Some(task), _) => error_of(task),
+            (None, Some(TaskFault::Looping)) => "tasks fail soon after their start",
+            (None, _) if self.needed == 0 => "no node has a task",
+            (None, _) => "a task does not start, or was not replaced",
+        }
+    }
+
+    pub fn cause(&self) -> Option<Cause> {
+        self.culprit.as_ref()?.status.cause()
+    }
+
+    fn shortage(&self, store: &Store, service: &Service, now: Timestamp) -> Option<TaskFault> {
+        let is_rolling = service.update_status.as_ref().is_some_and(|status| {
+            let is_moving = matches!(
+                status.state,
+                UpdateState::Updating | UpdateState::RollbackStarted
+            );
+            is_moving && status.hold.is_none()
+        });
+        let is_short = self.running < self.needed;
+        let has_error = is_short && self.culprit.is_some();
+
+        // Only a service that lacks tasks or changes them is worth reading its tasks.
+        let wanted = || {
+            let tasks = store.tasks_of_service(service.id);
+            tasks.filter(|task| is_runnable(task) && !task.is_on_standby)
+        };
+        // No task is older than its service, so the first deployment of a large one needs no reading.
+        let has_late_task = || {
+            now.since(service.meta.created_at) > PATIENCE
+                && wanted().any(|task| is_late(task, now) && !awaits_move(store, task))
+        };
+        let lacks_replacement = || {
+            now.since(service.meta.updated_at) > PLAN_PATIENCE
+                && (wanted().count() as u64) < self.needed
+        };
+
+        if self.needed == 0 && self.done.is_empty() || self.running == 0 && has_error {
+            Some(TaskFault::Missing)
+        } else if is_rolling {
+            has_late_task().then_some(TaskFault::StuckUpdate)
+        } else {
+            (has_error || is_short && (has_late_task() || lacks_replacement()))
+                .then_some(TaskFault::Missing)
+        }
+    }
+}
+
+pub(super) fn error_of(task: &Task) -> &str {
+    match task.status.state {
+        TaskState::Complete => "the container exited with code 0",
+        _ => &task.status.error,
+    }
+}
+
+fn is_late(task: &Task, now: Timestamp) -> bool {
+    let patience = match task.status.state {
+        // A prepared task waits for its turn, however long the task before it takes to stop.
+        state if state >= task.desired_state => return false,
+        TaskState::Preparing => NODE_PATIENCE,
+        TaskState::Starting => {
+            let checks = task.spec.container.healthcheck.iter();
+            let times = checks.flat_map(|check| [check.start_period, check.interval]);
+            times
+                .flatten()
+                .fold(NODE_PATIENCE, Duration::saturating_add)
+        }
+        _ => PATIENCE,
+    };
+    now.since(task.meta.updated_at) > patience
+}

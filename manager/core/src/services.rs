@@ -1,0 +1,11 @@
+//! Turns services into tasks: checks of specs, revisions, orchestration, updates, jobs and stacks.
+
+pub mod decisions;
+pub mod job;
+pub(crate) mod orchestrator;
+pub mod revision;
+pub(crate) mod rollout;
+pub mod stack;
+pub mod timeline;
+pub(crate) mod update;
+pub mod validate;

@@ -1,0 +1,307 @@
+//! Gives a service another spec, by an update or a rollback, and keeps the history of its specs.
+
+mod author;
+mod bounds;
+mod history;
+mod proven;
+
+use std::sync::Arc;
+
+use shoal_proto::error::Failure;
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::{Service, UpdateState, UpdateStatus};
+use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
+use shoal_proto::spec::{ServiceMode, ServiceSpec};
+use shoal_proto::time::Timestamp;
+
+use crate::services::job;
+use crate::services::validate;
+use crate::slot::Source;
+use crate::slot::direction::{
+    IN_PROGRESS, canaries, changes_tasks, has_failed, is_unfinished, wanted_canaries,
+};
+use crate::store::Store;
+pub use author::attribute;
+pub(crate) use author::attribute_service;
+pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
+pub use history::{current, last_good, scaled_like};
+pub(crate) use history::{is_same, with_comparison};
+pub(crate) use proven::beyond_previous;
+
+/// The occasion of a rollback, which also names its target.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Rollback<'a> {
+    /// A user asks for the previous spec.
+    ToPrevious,
+    /// A user asks for a spec of the history. The number of replicas stays.
+    To(&'a FormerSpec),
+    /// An update has failed for this reason. As in Swarm, the failed spec does not become the previous one.
+    AfterFailure(&'a str),
+}
+
+/// The most far-reaching difference between two specs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Difference {
+    Nothing,
+    Replicas,
+    Settings,
+    Tasks,
+}
+
+impl Difference {
+    fn between(old: &ServiceSpec, new: &ServiceSpec) -> Self {
+        if changes_tasks(old, new) {
+            Self::Tasks
+        } else if !is_same(&scaled_like(old, new), new) {
+            Self::Settings
+        } else if old.mode != new.mode {
+            Self::Replicas
+        } else {
+            Self::Nothing
+        }
+    }
+}
+
+/// Returns the version number for the next spec of the service. A rollback gets a new number, too,
+/// although it restores an old spec.
+fn next_spec_version(service: &Service) -> u64 {
+    service.spec_version.max(service.previous_spec_version) + 1
+}
+
+/// Returns a new service with its first spec, which the caller has validated.
+pub(crate) fn first(store: &Store, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Service {
+    // The first placement uses all present nodes, so none of them starts a rebalancing.
+    let rebalance = spec.rebalances.then(|| Rebalance {
+        covers_version: store.version(),
+        ..Rebalance::default()
+    });
+    let mut service = Service {
+        id,
+        rebalance,
+        spec: bounds::bounded(spec, None),
+        spec_version: 1,
+        image_since: now,
+        ..Service::default()
+    };
+    job::accept_spec(None, &mut service, now);
+    service
+}
+
+/// Fails if new replicas would have to run a spec that waits for its promotion.
+pub(crate) fn check_growth(
+    store: &Store,
+    service: &Arc<Service>,
+    spec: &ServiceSpec,
+    now: Timestamp,
+) -> Result<(), Failure> {
+    if let ServiceMode::Replicated { replicas: old } = service.spec.mode
+        && let ServiceMode::Replicated { replicas: new } = spec.mode
+        && let Some(allowed) = canaries(service).and(wanted_canaries(spec))
+        && new > old.max(allowed)
+        && Source::of_empty_slots(store, service, now) == Source::Current
+    {
+        return Err(Failure::conflict(format!(
+            "service {} cannot start further tasks of its old version: promote its update or roll it back first",
+            spec.name
+        )));
+    }
+    Ok(())
+}
+
+/// Returns a replicated service with another number of replicas. Its update and its previous spec stay.
+pub(crate) fn scale(service: &Service, replicas: u64) -> Service {
+    let mut scaled = service.clone();
+    scaled.spec.mode = ServiceMode::Replicated { replicas };
+    // New slots get the old spec, so the update has to change them, too.
+    if let ServiceMode::Replicated { replicas: before } = service.spec.mode
+        && replicas > before
+        && let Some(status) = &mut scaled.update_status
+        && !status.state.is_completed()
+        && status.total_slots > 0
+    {
+        status.total_slots = status.total_slots.max(replicas);
+    }
+    scaled
+}
+
+/// Returns the service with a new spec, which the caller has validated.
+pub(crate) fn update(
+    store: &Store,
+    service: &Arc<Service>,
+    spec: ServiceSpec,
+    now: Timestamp,
+) -> Service {
+    let difference = Difference::between(&service.spec, &spec);
+    let mut updated = match spec.mode {
+        ServiceMode::Replicated { replicas } => scale(service, replicas),
+        _ => Service::clone(service),
+    };
+    if difference == Difference::Tasks {
+        updated.spec_version = next_spec_version(service);
+        updated.proven = proven::for_next_update(store, service, now);
+    }
+    updated.set_spec(spec, now);
+
+    // A rollback must not lead to a spec that is still on trial, which would then reach all slots.
+    let keeps_previous = match difference {
+        Difference::Nothing => true,
+        Difference::Replicas | Difference::Settings => is_unfinished(service),
+        Difference::Tasks => canaries(service).is_some(),
+    };
+    // Tools such as shepherd expect a previous spec after every update.
+    if let Some(previous) = service.previous_spec.as_ref().filter(|_| keeps_previous) {
+        if updated.spec.mode != service.spec.mode {
+            updated.previous_spec = Some(Arc::new(scaled_like(previous, &updated.spec)));
+        }
+        updated.previous_image_since = service.previous_image_since;
+    } else {
+        updated.previous_spec = Some(Arc::new(service.spec.clone()));
+        updated.previous_spec_version = service.spec_version;
+    }
+
+    // Without a status, the updater starts again if tasks have to change. As in Swarm, an unchanged spec thus takes
+    // up a failed update.
+    let keeps_status = match difference {
+        Difference::Nothing => is_unfinished(service) && !has_failed(service),
+        Difference::Replicas | Difference::Settings => is_unfinished(service),
+        Difference::Tasks => false,
+    };
+    updated.update_status.take_if(|_| !keeps_status);
+    // No old task would begin this update, but clients wait for its completion.
+    if difference == Difference::Tasks && awaits_tasks(store, service) {
+        updated.update_status = Some(UpdateStatus {
+            started_at: now,
+            message: IN_PROGRESS.to_owned(),
+            is_promoted: true,
+            ..UpdateStatus::default()
+        });
+    }
+    // A client that has changed the settings of canaries must not take the old wait for the new one.
+    if let Some(status) = &mut updated.update_status
+        && status.hold == Some(Hold::Canary)
+        && (updated.spec.canaries != service.spec.canaries
+            || updated.spec.promotes_itself != service.spec.promotes_itself)
+    {
+        status.comparison = None;
+        status.state = UpdateState::Updating;
+        status.hold = None;
+        "update resumed".clone_into(&mut status.message);
+    }
+
+    history::record(
+        store,
+        service,
+        history::judged(store, service, now),
+        &mut updated,
+        now,
+    );
+    finish(store, service, updated, now)
+}
+
+/// Returns whether a service wants tasks, and has none yet.
+fn awaits_tasks(store: &Store, service: &Service) -> bool {
+    matches!(
+        service.spec.mode,
+        ServiceMode::Replicated { replicas: 1.. } | ServiceMode::Global
+    ) && store.tasks_of_service(service.id).next().is_none()
+}
+
+/// Returns the service with an earlier spec. Fails if there is none, or if that spec has become invalid: a port may
+/// have gone to another service, or a secret may have been removed.
+pub(crate) fn roll_back(
+    store: &Store,
+    service: &Arc<Service>,
+    rollback: Rollback<'_>,
+    now: Timestamp,
+) -> Result<Service, Failure> {
+    let spec = target(store, service, rollback)?;
+    let mut updated = Service::clone(service);
+    let mut left = history::judged(store, service, now);
+    let mut status = UpdateStatus {
+        state: UpdateState::RollbackStarted,
+        started_at: now,
+        message: "manually requested rollback".to_owned(),
+        ..UpdateStatus::default()
+    };
+
+    if let Rollback::AfterFailure(reason) = rollback {
+        updated.spec_version = next_spec_version(service);
+        updated.previous_spec = None;
+        updated.previous_spec_version = 0;
+        status.message = format!("update rolled back due to {reason}");
+        reason.clone_into(&mut status.rollback_reason);
+        left.outcome = Outcome::Failed;
+        left.message.clone_from(&status.message);
+    } else {
+        if changes_tasks(&service.spec, &spec) {
+            updated.spec_version = next_spec_version(service);
+            if left.outcome != Outcome::Failed {
+                left.outcome = Outcome::RolledBack;
+            }
+        }
+        updated.previous_spec = Some(Arc::new(service.spec.clone()));
+        updated.previous_spec_version = service.spec_version;
+    }
+
+    if changes_tasks(&service.spec, &spec) {
+        updated.proven = proven::for_next_update(store, service, now);
+    }
+    match (rollback, beyond_previous(service)) {
+        (Rollback::To(former), _) => updated.set_spec(spec, former.image_since),
+        (Rollback::AfterFailure(_), Some(proven)) => updated.set_spec(spec, proven.image_since),
+        (Rollback::ToPrevious | Rollback::AfterFailure(_), _) => updated.restore_spec(spec),
+    }
+    updated.update_status = Some(status);
+    history::record(store, service, left, &mut updated, now);
+    if matches!(rollback, Rollback::AfterFailure(_)) {
+        attribute_service(store, &mut updated, author::MANAGERS, now);
+    }
+    Ok(finish(store, service, updated, now))
+}
+
+fn target(
+    store: &Store,
+    service: &Service,
+    rollback: Rollback<'_>,
+) -> Result<ServiceSpec, Failure> {
+    let spec = match (rollback, &service.previous_spec) {
+        (Rollback::To(former), _) => scaled_like(&former.spec, &service.spec),
+        (Rollback::AfterFailure(_), _) if let Some(proven) = beyond_previous(service) => {
+            scaled_like(&proven.spec, &service.spec)
+        }
+        (_, Some(previous)) => ServiceSpec::clone(previous),
+        (_, None) => {
+            let id = service.id;
+            return Err(Failure::invalid(format!(
+                "service {id} does not have a previous spec"
+            )));
+        }
+    };
+    // An earlier number of replicas says nothing about the present load.
+    let spec = match scales_itself(&spec) || scales_itself(&service.spec) {
+        true => keeping_replicas(&spec, &service.spec),
+        false => spec,
+    };
+    let Err(failure) = validate::service_update(service, &spec, store) else {
+        return Ok(spec);
+    };
+
+    let refusal = match rollback {
+        Rollback::ToPrevious => "cannot go back to the previous spec".to_owned(),
+        Rollback::To(former) => format!("cannot go back to revision {}", former.revision.number),
+        Rollback::AfterFailure(_) => "it cannot be rolled back".to_owned(),
+    };
+    Err(Failure::new(
+        failure.kind,
+        format!("{refusal}: {}", failure.message),
+    ))
+}
+
+/// Starts the work that follows from the new spec, other than an update.
+fn finish(store: &Store, old: &Service, mut new: Service, now: Timestamp) -> Service {
+    if new.spec.rebalances && !old.spec.rebalances {
+        new.rebalance = Some(Rebalance::started(store.version()));
+    }
+    job::accept_spec(Some(old), &mut new, now);
+    new
+}

@@ -1,0 +1,174 @@
+//! Notes who has made a revision of a service or a stack.
+//!
+//! ## Design notes
+//! Many requests can make a revision, and none of them depends on its sender. So the leader plans a request first, and
+//! then adds the author to its changes. The services of a stack get the author of their deployment.
+
+use std::sync::Arc;
+
+use shoal_proto::level::Feature;
+use shoal_proto::object::Service;
+use shoal_proto::rollout::Revision;
+use shoal_proto::time::Timestamp;
+
+use crate::store::Store;
+use crate::store::change::{Change, Object};
+
+/// The author of an automatic rollback. The audit has the same name for the managers.
+pub(super) const MANAGERS: &str = "node:manager";
+
+/// Names the author in the revisions that the changes of a request make. An empty name changes nothing.
+pub fn attribute(store: &Store, changes: &mut [Change], author: &str, now: Timestamp) {
+    if !is_storable(store, author) {
+        return;
+    }
+
+    for change in changes {
+        let Change::Put { object, .. } = change else {
+            continue;
+        };
+        match object {
+            Object::Service(service) => {
+                attribute_service(store, Arc::make_mut(service), author, now);
+            }
+            Object::Stack(stack) => author.clone_into(&mut Arc::make_mut(stack).revision.author),
+            _ => {}
+        }
+    }
+}
+
+/// Names the author of the service's current revision, unless the store has that revision already.
+pub(crate) fn attribute_service(
+    store: &Store,
+    service: &mut Service,
+    author: &str,
+    now: Timestamp,
+) {
+    let stored = store.service(service.id).map(|old| revision_number(old));
+    if !is_storable(store, author) || stored == Some(revision_number(service)) {
+        return;
+    }
+
+    let revision = service.revision.get_or_insert_with(|| Revision {
+        number: 1,
+        created_at: now,
+        ..Revision::default()
+    });
+    author.clone_into(&mut revision.author);
+}
+
+fn is_storable(store: &Store, author: &str) -> bool {
+    !author.is_empty() && store.allows(Feature::Problems)
+}
+
+/// A service without a record still has its first spec.
+fn revision_number(service: &Service) -> u64 {
+    service.revision.as_ref().map_or(1, |own| own.number)
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::control::{ControlRequest, StackRequest};
+    use shoal_proto::spec::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig};
+    use shoal_proto::stack::StackService;
+
+    use super::*;
+    use crate::control::{Context, plan_request};
+    use crate::services::revision::current;
+    use crate::testing::{Fate, World, image, replicated};
+
+    fn send(world: &mut World, author: &str, request: &ControlRequest) {
+        let context = Context {
+            now: world.now,
+            ..Context::default()
+        };
+        let mut planned = plan_request(&world.store, request, context, &mut world.ids).unwrap();
+        attribute(&world.store, &mut planned.changes, author, world.now);
+        world.apply(&planned.changes);
+        for _ in 0..4 {
+            world.run();
+            world.pass(10);
+        }
+    }
+
+    fn create(world: &mut World, author: &str) {
+        let mut spec = Box::new(replicated("web", 1));
+        spec.update = Some(UpdateConfig {
+            failure_action: FailureAction::Rollback,
+            ..UpdateConfig::default()
+        });
+        send(world, author, &ControlRequest::CreateService(spec));
+    }
+
+    fn update(world: &mut World, author: &str, change: impl FnOnce(&mut ServiceSpec)) {
+        let service = world.store.service_by_name("web").unwrap();
+        let mut spec = Box::new(service.spec.clone());
+        change(&mut spec);
+        let request = ControlRequest::UpdateService {
+            id: service.id,
+            version: service.meta.version,
+            spec,
+        };
+        send(world, author, &request);
+    }
+
+    fn authors(world: &World, name: &str) -> Vec<String> {
+        let service = world.store.service_by_name(name).unwrap();
+        let former = service.history.iter().map(|one| one.revision.clone());
+        let all = former.chain([current(&world.store, service, world.now)]);
+        all.map(|revision| revision.author).collect()
+    }
+
+    #[test]
+    fn a_revision_keeps_its_author_and_passes_it_to_no_other() {
+        let mut world = World::new(1);
+        create(&mut world, "ann");
+        update(&mut world, "bo", |spec| {
+            spec.mode = ServiceMode::Replicated { replicas: 2 };
+        });
+        update(&mut world, "", |spec| {
+            spec.labels.insert("team".into(), "shop".into());
+        });
+        update(&mut world, "cy", |spec| image(spec, "web:2"));
+        assert_eq!(authors(&world, "web"), ["ann", "", "cy"]);
+    }
+
+    #[test]
+    fn the_managers_are_the_author_of_an_automatic_rollback() {
+        let mut world = World::new(1);
+        world.fates.insert("web:2".into(), Fate::Rejected);
+        create(&mut world, "ann");
+        update(&mut world, "bo", |spec| image(spec, "web:2"));
+        assert_eq!(authors(&world, "web"), ["ann", "bo", MANAGERS]);
+    }
+
+    #[test]
+    fn a_lower_level_stores_no_author() {
+        let mut world = World::with_level(1, Feature::Problems.level() - 1);
+        create(&mut world, "ann");
+        assert_eq!(authors(&world, "web"), [""]);
+    }
+
+    #[test]
+    fn the_services_of_a_stack_get_the_author_of_their_deployment() {
+        let mut world = World::new(1);
+        for (author, name) in [("ann", "web:2"), ("bo", "web:3")] {
+            let mut spec = replicated("shop_web", 1);
+            image(&mut spec, name);
+            let stack = Box::new(StackRequest {
+                name: "shop".into(),
+                services: vec![StackService {
+                    spec,
+                    ..StackService::default()
+                }],
+                ..StackRequest::default()
+            });
+            send(&mut world, author, &ControlRequest::DeployStack(stack));
+        }
+
+        let revisions = world.store.stack_by_name("shop").unwrap().revisions();
+        let of_stack = Vec::from_iter(revisions.map(|one| one.author.as_str()));
+        assert_eq!(of_stack, ["ann", "bo"]);
+        assert_eq!(authors(&world, "shop_web"), of_stack);
+    }
+}

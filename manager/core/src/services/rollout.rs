@@ -1,0 +1,100 @@
+//! Decides which slots of a service an update, a drain or a rebalancing may change next.
+//!
+//! ## Design notes
+//! All three draw on one [`Budget`], so that together they take no more slots away than the service's parallelism.
+//! A drain comes first, because it has a deadline. A rebalancing comes last, because an update spreads the tasks
+//! anyway. If the update may replace a task on a drained node, the task is replaced only once.
+//!
+//! The budget follows from the phase of each slot (`update/phase.rs`). A moved task keeps its spec.
+
+mod budget;
+pub(crate) mod moves;
+pub(crate) mod rebalance;
+mod turns;
+
+use std::sync::Arc;
+
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::Service;
+use shoal_proto::rollout::MoveReason;
+
+use crate::services::update::{self, SlotState};
+use crate::slot::Slots;
+use crate::slot::drain;
+use crate::store::Store;
+use crate::store::draft::Draft;
+use crate::store::plan::Due;
+use budget::Budget;
+pub(crate) use turns::Turns;
+
+/// Takes the next steps of the service's update, drains and rebalancing.
+pub(crate) fn advance(draft: &mut Draft<'_>, id: ServiceId, slots: &Slots) {
+    let found = draft.store.service(id);
+    let Some(mut service) = found.filter(|one| has_work(&draft.store, one)).cloned() else {
+        return;
+    };
+    let states = update::survey(&draft.store, &service, slots, draft.now);
+    if update::has_new_failures(&service, &states) {
+        return;
+    }
+    if update::is_running(&service) {
+        service = update::conclude(draft, &service, &states);
+    }
+
+    let mut budget = Budget::of(&draft.store, &service, &states, draft.now);
+    let timers = states.iter().filter_map(SlotState::changes_at);
+    if let Some(next) = timers.chain(budget.changes_at).min() {
+        draft.wake(Due::Service(id), next);
+    }
+
+    replace_tasks(draft, &service, &states, &mut budget);
+    if service.is_rebalancing() && !update::is_advancing(&service) {
+        rebalance::advance(draft, &service, &states, &budget);
+    }
+}
+
+fn has_work(store: &Store, service: &Service) -> bool {
+    let mut nodes = store.placement_of(service.id);
+    update::is_running(service)
+        || service.is_rebalancing()
+        || !service.spec.mode.is_global()
+            && nodes.any(|(node, count)| count.active > 0 && drain::of_node(store, node).is_some())
+}
+
+/// Spends the budget on the update and on drains.
+fn replace_tasks(
+    draft: &mut Draft<'_>,
+    service: &Arc<Service>,
+    states: &[SlotState<'_>],
+    budget: &mut Budget,
+) {
+    let order = update::config(service).order;
+    let (urgent, others): (Vec<_>, Vec<_>) = update::queue(draft, service, states)
+        .into_iter()
+        .partition(|state| {
+            !state.is_serving() || drain::leaving(&draft.store, state.tasks).is_some()
+        });
+
+    for state in urgent {
+        if budget.grant_update(state.key) {
+            update::replace(draft, service, state.key, order);
+        }
+    }
+    for state in states {
+        if let Some(task) = drain::leaving(&draft.store, state.tasks)
+            && budget.grant_move(state.key)
+        {
+            moves::begin(draft, service, task, MoveReason::Drain);
+        }
+    }
+    for state in others {
+        if budget.grant_update(state.key) {
+            update::replace(draft, service, state.key, order);
+        }
+    }
+
+    // A stalled move could go on at any moment. It begins again when the budget has room.
+    for key in budget.displaced() {
+        moves::cancel(draft, key);
+    }
+}

@@ -1,0 +1,130 @@
+//! Nodes that reboot, lose power or go down during an update.
+//!
+//! ## Design notes
+//! One such loss says nothing about the new version, however many nodes it hits. But a version can take its machine
+//! down, for example by using up the memory, and would then go through the whole cluster. So the update pauses if a
+//! task that was created after one loss loses its node, too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use super::failure::{deadline, probation};
+use super::{config, is_advancing, is_of_update};
+use crate::slot::direction::is_going_back;
+use crate::slot::restart::is_gone;
+use crate::slot::{Slots, is_runnable, is_serving};
+use crate::store::Store;
+use crate::store::change::Change;
+use crate::store::draft::Draft;
+use crate::store::plan::Due;
+
+/// Time after an election in which the nodes may still be booting.
+const BOOTING: Duration = Duration::from_secs(60);
+
+/// Returns the status of an advancing update if it has changed by the loss of a node, or by a task that has lasted
+/// since. This has to precede the replacement of lost tasks.
+pub(super) fn judge(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slots: &Slots,
+) -> Option<UpdateStatus> {
+    if !is_advancing(service) || !draft.store.allows(Feature::Interruptions) {
+        return None;
+    }
+
+    let mut status = service.update_status.clone()?;
+    let earlier = std::mem::take(&mut status.node_lost_at);
+    let mut new = slots
+        .tasks()
+        .iter()
+        .filter(|task| is_runnable(task) && is_of_update(service, task));
+    if earlier.is_zero() || earlier > draft.now {
+        status.node_lost_at = draft.now;
+        return new
+            .any(|task| has_lost_node(&draft.store, task))
+            .then_some(status);
+    }
+
+    let later = Vec::from_iter(new.filter(|task| task.meta.created_at >= earlier));
+    let Some(task) = later.iter().find(|task| has_lost_node(&draft.store, task)) else {
+        return has_one_lasted(draft, service, &later).then_some(status);
+    };
+
+    let (state, what) = if is_going_back(service) {
+        (UpdateState::RollbackPaused, "rollback")
+    } else {
+        (UpdateState::Paused, "update")
+    };
+    status.state = state;
+    status.message = format!(
+        "{what} paused because nodes were lost twice in a row under its new tasks, last under {}: if the \
+         service is not the cause, run `shoal service resume {}`",
+        draft.store.place(task),
+        service.spec.name
+    );
+    Some(status)
+}
+
+/// Returns whether the node was lost after the task's start. A machine that shuts down accepts tasks, but starts none.
+fn has_lost_node(store: &Store, task: &Task) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    let lost = node.filter(|node| is_gone(Some(node)));
+    match task.status.state {
+        TaskState::Starting => lost.is_some_and(|node| node.status.silent),
+        TaskState::Running => lost.is_some(),
+        _ => task.status.is_interrupted,
+    }
+}
+
+/// Returns whether one of the tasks has outlived its monitoring before the eyes of this leader.
+fn has_one_lasted(draft: &mut Draft<'_>, service: &Service, tasks: &[&Arc<Task>]) -> bool {
+    let serving = tasks.iter().filter(|task| is_serving(task));
+    let starts = serving.filter_map(|task| watched_since(&draft.store, task, draft.now));
+    let Some(start) = starts.min() else {
+        return false;
+    };
+
+    let watched = draft
+        .now
+        .since(start)
+        .min(draft.tenure.unwrap_or(Duration::MAX));
+    let rest = probation(&config(service)).saturating_sub(watched);
+    if !rest.is_zero() {
+        draft.wake(Due::Service(service.id), draft.now.after(rest));
+    }
+    rest.is_zero()
+}
+
+/// Returns the time from which a task is monitored. It begins again when the task's node returns. Returns `None` for a
+/// running task whose node is silent, because that task may be dead.
+pub(super) fn watched_since(store: &Store, task: &Task, now: Timestamp) -> Option<Timestamp> {
+    let node = task.node_id.and_then(|id| store.node(id));
+    match node.filter(|_| is_serving(task) && store.allows(Feature::Interruptions)) {
+        Some(node) if node.status.silent => None,
+        Some(node) if node.status.since <= now => Some(task.running_since.max(node.status.since)),
+        _ => Some(task.running_since),
+    }
+}
+
+/// Lets a new leader give overdue tasks their time for the start again. The whole cluster may have been off.
+pub(crate) fn renew_deadlines(draft: &mut Draft<'_>) {
+    let store = draft.base();
+    if draft.tenure.is_none_or(|tenure| tenure > BOOTING) || !store.allows(Feature::Interruptions) {
+        return;
+    }
+
+    for task in store.tasks().filter(|task| is_runnable(task)) {
+        let is_with_node = (TaskState::Assigned..TaskState::Starting).contains(&task.status.state);
+        if is_with_node && deadline(task) <= draft.now {
+            draft.push(Change::update(Task {
+                not_before: draft.now,
+                ..Task::clone(task)
+            }));
+        }
+    }
+}
