@@ -17,6 +17,7 @@ mod roots;
 mod settled;
 mod slots;
 mod stacks;
+mod trace;
 mod unique;
 mod volumes;
 
@@ -50,6 +51,7 @@ impl Violation {
 /// The checks of the replicated store.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
+    trace: trace::Trace,
     /// By the version of the last recovery, because each recovery starts a history of its own.
     replicas: BTreeMap<u64, replicas::Replicas>,
     volumes: BTreeMap<u64, volumes::Volumes>,
@@ -75,6 +77,7 @@ impl Checks {
 
         // The other managers have the same store later.
         if is_new {
+            self.trace.print(store);
             slots::check(store)?;
             stacks::check(store)?;
             unique::check(store)?;
