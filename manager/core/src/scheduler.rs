@@ -48,11 +48,14 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;
+use crate::slot::tasks_in;
 use crate::slot::{holds_host_port, is_serving, is_successor, outgoing, predecessor};
 use crate::store::Store;
+use crate::store::change::Standby;
 use crate::store::change::TaskPatch;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
+use crate::store::plan::SlotKey;
 use crate::volumes::awaited_restore;
 pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
@@ -325,6 +328,16 @@ fn wake_for_image(draft: &mut Draft<'_>, cluster: &Cluster) {
 }
 
 fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
+    // Only a start-first update leaves a task on standby beside one that may start as soon as it has a node.
+    if task.by_update && task.desired_state == TaskState::Running {
+        for old in tasks_in(&draft.store, SlotKey::of(task))
+            .iter()
+            .filter(|old| old.is_on_standby)
+        {
+            draft.set_standby(old, Standby::GiveUp);
+        }
+    }
+
     let message = if task.restart.crash_streak < 2 {
         ASSIGNED_MESSAGE.to_owned()
     } else {

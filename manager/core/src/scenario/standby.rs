@@ -1,7 +1,10 @@
 //! Nodes that return after they were down.
 
+use std::sync::Arc;
+
 use shoal_proto::id::ServiceId;
-use shoal_proto::spec::{Availability, RestartCondition};
+use shoal_proto::object::Task;
+use shoal_proto::spec::{Availability, RestartCondition, UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use super::job::{restarting, started};
@@ -119,6 +122,31 @@ fn a_manager_that_hears_no_worker_waits_before_it_takes_their_tasks() {
         world.run();
         assert_eq!(world.running(web).len(), running);
     }
+}
+
+#[test]
+fn the_plan_that_places_a_start_first_successor_gives_the_old_task_up() {
+    let mut spec = replicated("web", 1);
+    spec.update = Some(UpdateConfig {
+        order: UpdateOrder::StartFirst,
+        ..UpdateConfig::default()
+    });
+    let (mut world, web) = started(1, spec);
+    world.update(web, |spec| {
+        Arc::make_mut(&mut spec.task).placement.constraints = vec!["node.hostname==n2".into()];
+    });
+    world.run();
+    world.cut_off([1]);
+    world.run();
+    let has_standby = |world: &World| world.store.tasks().any(|task| task.is_on_standby);
+    assert!(has_standby(&world));
+
+    world.add_node(2);
+    world.plan();
+    let starts =
+        |task: &Arc<Task>| task.node_id.is_some() && task.desired_state == TaskState::Running;
+    assert!(world.store.tasks().any(starts));
+    assert!(!has_standby(&world));
 }
 
 #[test]

@@ -36,7 +36,9 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
 
     let absence = Reason::of_absence(store, volume.node).filter(|_| !volume.awaits_restore);
     match absence.or(Reason::of_copy(volume)) {
-        _ if volume.standing == Standing::Forgotten => (State::Unused, String::new()),
+        _ if volume.standing == Standing::Forgotten && volume.users.is_empty() => {
+            (State::Unused, String::new())
+        }
         Some(reason) => explained(State::Unavailable, reason),
         None => match ambiguity(store, volume) {
             Some(reason) => explained(State::Ambiguous, reason),

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
-use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState, Service, Task};
+use shoal_proto::object::{MovePhase, Node, NodeState, Service, Task};
 use shoal_proto::spec::{Availability, ServiceMode, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
@@ -79,13 +78,18 @@ fn fault(store: &Store, node: &Node, task: &Task) -> Option<&'static str> {
     let service = store
         .service(task.service_id)
         .filter(|service| !service.pending_delete)?;
-    // A volume moves only while its tasks are stopped.
-    if store.allows(Feature::Volumes)
-        && !service.spec.mode.is_global()
-        && task.spec.container.has_local_volumes()
-    {
+    // A volume moves only while its tasks are stopped. The move may have failed since.
+    let mounts = store.volume_names(task, node.id);
+    let moves = |event: &&Event| {
+        matches!(&event.after, Some(Object::Volume(volume)) if volume.node == node.id
+            && volume.moving.as_ref().is_some_and(|moving| moving.phase > MovePhase::Copying)
+            && mounts.iter().any(|(name, _)| *name == volume.name))
+    };
+    let recent = store.changes_since(task.meta.version.saturating_sub(PLAN_AGE))?;
+    if recent.iter().any(moves) {
         return None;
     }
+
     match service.spec.mode {
         ServiceMode::Replicated { .. }
             if service.spec.update.as_ref()?.order == UpdateOrder::StartFirst =>

@@ -8,8 +8,8 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::TaskId;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState, Task};
-use shoal_proto::spec::Availability;
+use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState};
+use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use super::volumes::PLAN_AGE;
@@ -87,10 +87,32 @@ fn takes_slot(other: &Task, task: &Task) -> bool {
         && other.desired_state == TaskState::Running
 }
 
+/// Returns whether the updates or rollbacks of a task's service start first, or did so when the last plan was made.
+fn starts_first(store: &Store, task: &Task) -> bool {
+    let has_order = |service: &Arc<Service>| {
+        let state = service.update_status.as_ref().map(|status| status.state);
+        let config = match state {
+            Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused) => {
+                &service.spec.rollback
+            }
+            _ => &service.spec.update,
+        };
+        service.id == task.service_id
+            && config
+                .as_ref()
+                .is_some_and(|one| one.order == UpdateOrder::StartFirst)
+    };
+    let recent = store.changes_since(store.version().saturating_sub(PLAN_AGE));
+    let mut earlier = recent.into_iter().flatten().map(|event| &event.before);
+    store.service(task.service_id).is_some_and(has_order)
+        || earlier.any(|old| matches!(old, Some(Object::Service(old)) if has_order(old)))
+}
+
 fn check_standby(store: &Store, task: &Task) -> Result<(), Violation> {
     let mut slot = store.tasks_of_slot(task.service_id, task.slot);
     // The new task of a start-first update is meant to run beside the old one, and takes no slot while it has no node.
-    let waits = |other: &Task| other.by_update && other.node_id.is_none();
+    let waits =
+        |other: &Task| other.by_update && other.node_id.is_none() && starts_first(store, task);
     let is_rival = |other: &&Arc<Task>| {
         takes_slot(other, task) && other.node_id != task.node_id && !waits(other)
     };

@@ -92,17 +92,22 @@ impl Volumes {
         Ok(())
     }
 
-    /// All slots of a job have one volume, so the others follow the first one that has left it.
+    /// The slots of a job that share a volume follow the first one that has left it. Below level 4, they have spread
+    /// over several volumes, and each slot keeps its own.
     fn start(&mut self, store: &Store, task: &Task, node: NodeId) {
         let id = task.service_id;
-        self.data.insert((id, task.slot), node);
-
+        let former = self.data.insert((id, task.slot), node);
         let is_shared = store.allows(Feature::Volumes)
             && store
                 .service(id)
                 .is_some_and(|one| one.spec.mode.is_job() && one.spec.is_single());
-        if is_shared {
-            for (_, home) in self.data.range_mut((id, 0)..=(id, u64::MAX)) {
+        let is_left = |home: NodeId| {
+            Some(home) == former
+                || store.node(home).is_none()
+                || task.data_left_on.as_deref() == Some(&store.node_name(home))
+        };
+        for (_, home) in self.data.range_mut((id, 0)..=(id, u64::MAX)) {
+            if is_shared && is_left(*home) {
                 *home = node;
             }
         }

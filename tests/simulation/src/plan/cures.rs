@@ -50,7 +50,9 @@ impl Run {
                 let is_lost = hosts
                     .iter()
                     .all(|host| host.status().node_id != Some(volume.node));
-                if !is_lost || volume.standing == Standing::Forgotten || volume.moving.is_some() {
+                // Until the host is missed, a task can come to a forgotten volume again.
+                let is_given_up = volume.standing == Standing::Forgotten && volume.users.is_empty();
+                if !is_lost || is_given_up || volume.moving.is_some() {
                     return None;
                 }
                 self.world.ledger().acknowledged.lock().remove(&name);

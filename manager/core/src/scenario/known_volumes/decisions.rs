@@ -1,5 +1,7 @@
 //! Waits that only a user ends, and data that was left behind.
 
+use shoal_proto::spec::Availability;
+
 use super::*;
 
 #[test]
@@ -28,6 +30,24 @@ fn follow_waits_until_a_user_forgets_the_volume() {
             if is_removed { 1 } else { 2 }
         );
     }
+}
+
+#[test]
+fn a_task_that_comes_to_a_forgotten_volume_waits_for_another_decision() {
+    let (mut site, db) = Site::with(single("db"));
+    site.world.scale(db, 0);
+    site.run();
+    site.forget(1).unwrap();
+    site.world.availability(2, Availability::Pause);
+    site.world.scale(db, 1);
+    site.world.settle();
+    site.world.availability(2, Availability::Active);
+    site.world.lose(1);
+    site.waits(db, "`shoal volume forget rows n1`");
+    assert_eq!(site.state(1), State::Unavailable);
+
+    site.forget(1).unwrap();
+    assert_eq!(site.place(db), "n2");
 }
 
 #[test]

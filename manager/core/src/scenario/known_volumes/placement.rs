@@ -256,6 +256,33 @@ fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
 }
 
 #[test]
+fn the_slots_of_a_job_that_has_spread_before_the_upgrade_keep_their_volumes() {
+    let mut site = Site::with_level(3, 3);
+    let mode = backup(2).mode;
+    let job = site.start(ServiceSpec {
+        mode,
+        ..single("import")
+    });
+    let nodes = |site: &Site| {
+        let tasks = site.world.runnable(job);
+        BTreeMap::from_iter(tasks.iter().map(|task| (task.slot, task.node_id)))
+    };
+    let before = nodes(&site);
+    assert_ne!(before[&1], before[&2]);
+
+    site.world.apply(&raise(&site.world.store.clone(), LEVEL));
+    for _ in 0..2 {
+        let again = ControlRequest::RunJob {
+            id: job,
+            replace: true,
+        };
+        site.world.request(again).unwrap();
+        site.run();
+        assert_eq!(nodes(&site), before);
+    }
+}
+
+#[test]
 fn scaling_up_and_down_keeps_the_data_of_the_single_replica() {
     let (mut site, db) = Site::with(single("db"));
     site.world.scale(db, 3);

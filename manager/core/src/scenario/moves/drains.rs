@@ -129,6 +129,24 @@ fn slots_stop_within_the_parallelism_of_their_service() {
 }
 
 #[test]
+fn slots_that_share_a_volume_stop_together_whatever_the_parallelism_is() {
+    let mut site = Site::with(|db| {
+        prefer(db);
+        db.mode = ServiceMode::Replicated { replicas: 2 };
+    });
+    site.drain(None, false);
+    let mut counts = vec![site.world.running(site.db).len()];
+    for _ in 0..30 {
+        site.world.turn();
+        counts.push(site.world.running(site.db).len());
+    }
+
+    counts.dedup();
+    assert_eq!(counts, [2, 0, 2]);
+    assert_eq!(site.after(0), "n2 n2");
+}
+
+#[test]
 fn a_task_runs_on_until_a_target_appears() {
     let mut site = Site::new();
     site.world.availability(2, Availability::Drain);
