@@ -108,18 +108,6 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
     }
 
     match mark.object {
-        None
-        | Some(
-            ObjectKey::Task(_)
-            | ObjectKey::Tag(_)
-            | ObjectKey::KeptImage(_)
-            | ObjectKey::Protection(_)
-            | ObjectKey::ProblemRecord(_)
-            | ObjectKey::Receiver(_)
-            | ObjectKey::Certificate(_)
-            | ObjectKey::Stack(_)
-            | ObjectKey::Volume(_),
-        ) => Reply::Done,
         Some(ObjectKey::Service(id)) => Reply::Service(id, mark.warnings.clone()),
         Some(ObjectKey::Network(id)) => Reply::Network(id),
         Some(ObjectKey::Attachment(id)) => Reply::Attachment(id),
@@ -127,6 +115,7 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
         Some(ObjectKey::Config(id)) => Reply::Config(id),
         Some(ObjectKey::Node(id)) => Reply::Node(id),
         Some(ObjectKey::Cluster(id)) => Reply::Cluster(id),
+        _ => Reply::Done,
     }
 }
 

@@ -164,6 +164,12 @@ impl<'de> Visitor<'de> for Bits {
     }
 }
 
+/// An id of any kind.
+pub trait Id: Copy {
+    fn from_bits(bits: u128) -> Self;
+    fn bits(self) -> u128;
+}
+
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
         $(#[$doc])*
@@ -188,6 +194,18 @@ macro_rules! ids {
             /// Returns whether this is the zero id, which no object has.
             pub const fn is_zero(self) -> bool {
                 self.0 == 0
+            }
+        }
+
+        impl Id for $name {
+            #[inline]
+            fn from_bits(bits: u128) -> Self {
+                Self(bits)
+            }
+
+            #[inline]
+            fn bits(self) -> u128 {
+                self.0
             }
         }
 

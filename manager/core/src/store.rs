@@ -27,15 +27,18 @@ mod former_homes;
 mod homes;
 mod images;
 mod index;
+mod kinds;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
 pub mod plan;
 mod problems;
+mod relation;
 mod routes;
 mod snapshot;
 mod stacks;
 mod stop_delay;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -46,21 +49,11 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use shoal_proto::backup::Protection;
-use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{
-    AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
-    VolumeId,
+    AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
 };
-use shoal_proto::id::{CertificateId, ProblemId, ProtectionId, ReceiverId};
-use shoal_proto::image::{KeptImage, Tag};
-use shoal_proto::object::{
-    Attachment, Cluster, Config, Network, Node, Secret, Service, Task, Volume,
-};
-use shoal_proto::problem::ProblemRecord;
-use shoal_proto::receiver::Receiver;
+use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::Protocol;
-use shoal_proto::stack::Stack;
 
 pub use address::AddressSpace;
 pub use apply::Applied;
@@ -82,6 +75,7 @@ use self::change::{Object, ObjectKey};
 use former_homes::FormerHomes;
 use index::Index;
 use log::ChangeLog;
+use table::Table;
 use volumes::VolumeIndex;
 
 /// Range of published ports that the allocator assigns automatically, as in Swarm.
@@ -92,25 +86,13 @@ pub const AUTOMATIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 pub struct Store {
     version: u64,
     cluster: Option<Arc<Cluster>>,
-    nodes: OrdMap<NodeId, Arc<Node>>,
-    services: OrdMap<ServiceId, Arc<Service>>,
     tasks: OrdMap<TaskId, Arc<Task>>,
-    networks: OrdMap<NetworkId, Arc<Network>>,
-    secrets: OrdMap<SecretId, Arc<Secret>>,
-    configs: OrdMap<ConfigId, Arc<Config>>,
-    attachments: OrdMap<AttachmentId, Arc<Attachment>>,
-    volumes: OrdMap<VolumeId, Arc<Volume>>,
+    /// The objects of the other kinds, by the row of the kind.
+    tables: [Table; kinds::ROWS],
     volume_index: VolumeIndex,
     /// By service and slot. Only level 3 has homes.
     homes: OrdMap<(ServiceId, u64), Home>,
     former_homes: OrdMap<StackId, Vec<FormerHomes>>,
-    tags: OrdMap<ImageNameId, Arc<Tag>>,
-    protections: OrdMap<ProtectionId, Arc<Protection>>,
-    certificates: OrdMap<CertificateId, Arc<Certificate>>,
-    problems: OrdMap<ProblemId, Arc<ProblemRecord>>,
-    receivers: OrdMap<ReceiverId, Arc<Receiver>>,
-    kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
-    stacks: OrdMap<StackId, Arc<Stack>>,
     /// Index of the objects with the label of a stack.
     stack_members: OrdSet<(StackId, ObjectKey)>,
     index: Index,
@@ -142,7 +124,7 @@ impl Store {
     }
 
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
-        self.nodes.get(&id)
+        self.find(id)
     }
 
     /// Returns the hostname of a node for messages to users, or its id if the hostname is not known.
@@ -161,25 +143,22 @@ impl Store {
 
     /// All nodes, ordered by id.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Arc<Node>> {
-        self.nodes.values()
+        self.all()
     }
 
     /// The nodes that are recorded as members of the raft group, ordered by id.
     pub fn manager_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.index
-            .managers
-            .iter()
-            .filter_map(|id| self.nodes.get(id))
+        self.index.managers.iter().filter_map(|id| self.node(*id))
     }
 
     /// Returns a service, even if its removal was requested.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
-        self.services.get(&id)
+        self.find(id)
     }
 
     /// All services, ordered by id, including those whose removal was requested.
     pub fn services(&self) -> impl ExactSizeIterator<Item = &Arc<Service>> {
-        self.services.values()
+        self.all()
     }
 
     /// Services with a writable volume or bind mount, whose removal was requested.
@@ -200,8 +179,7 @@ impl Store {
 
     /// Returns the service with this name. Ignores services whose removal was requested.
     pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
-        self.services
-            .get(index::find_name(&self.index.service_names, name)?)
+        self.find(*index::find_name(&self.index.service_names, name)?)
     }
 
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
@@ -277,13 +255,12 @@ impl Store {
 
     /// Tasks that wait for their addresses, ordered by service.
     pub fn tasks_unallocated(&self) -> impl Iterator<Item = (ServiceId, TaskId)> {
-        self.index.unallocated.iter().copied()
+        self.index.unallocated.pairs()
     }
 
     /// Tasks of one service that wait for their addresses.
     pub fn tasks_unallocated_of(&self, id: ServiceId) -> impl Iterator<Item = TaskId> {
-        let range = (id, TaskId::from_bits(0))..=(id, TaskId::from_bits(u128::MAX));
-        self.index.unallocated.range(range).map(|(_, task)| *task)
+        self.index.unallocated.of(id)
     }
 
     /// Tasks that have their addresses and wait for a node: service, spec version and task, in this
@@ -303,11 +280,8 @@ impl Store {
 
     /// Tasks on a network that have not terminated.
     pub fn tasks_on_network(&self, id: NetworkId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (id, TaskId::from_bits(0))..=(id, TaskId::from_bits(u128::MAX));
-        self.index
-            .network_tasks
-            .range(range)
-            .filter_map(|(_, task)| self.tasks.get(task))
+        let ids = self.index.network_tasks.of(id);
+        ids.filter_map(|id| self.task(id))
     }
 
     /// Nodes that run a task on the network or have an attached container there.
@@ -327,37 +301,28 @@ impl Store {
     /// Services that request a network or have an address on it, including those whose removal was
     /// requested.
     pub fn services_on_network(&self, id: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
-        let range = (id, ServiceId::from_bits(0))..=(id, ServiceId::from_bits(u128::MAX));
-        self.index
-            .network_services
-            .range(range)
-            .filter_map(|(_, service)| self.services.get(service))
+        let ids = self.index.network_services.of(id);
+        ids.filter_map(|id| self.service(id))
     }
 
     /// Returns the connection of a plain container to a cluster network.
     pub fn attachment(&self, id: AttachmentId) -> Option<&Arc<Attachment>> {
-        self.attachments.get(&id)
+        self.find(id)
     }
 
     /// All attachments, ordered by id.
     pub fn attachments(&self) -> impl ExactSizeIterator<Item = &Arc<Attachment>> {
-        self.attachments.values()
+        self.all()
     }
 
     pub fn attachments_of_node(&self, id: NodeId) -> impl Iterator<Item = &Arc<Attachment>> {
-        let range = (id, AttachmentId::from_bits(0))..=(id, AttachmentId::from_bits(u128::MAX));
-        self.index
-            .node_attachments
-            .range(range)
-            .filter_map(|(_, attachment)| self.attachments.get(attachment))
+        let ids = self.index.node_attachments.of(id);
+        ids.filter_map(|id| self.attachment(id))
     }
 
     pub fn attachments_on_network(&self, id: NetworkId) -> impl Iterator<Item = &Arc<Attachment>> {
-        let range = (id, AttachmentId::from_bits(0))..=(id, AttachmentId::from_bits(u128::MAX));
-        self.index
-            .network_attachments
-            .range(range)
-            .filter_map(|(_, attachment)| self.attachments.get(attachment))
+        let ids = self.index.network_attachments.of(id);
+        ids.filter_map(|id| self.attachment(id))
     }
 
     /// Returns the attachment of a container to a network.
@@ -375,70 +340,61 @@ impl Store {
 
     /// Returns a network, even if its removal was requested.
     pub fn network(&self, id: NetworkId) -> Option<&Arc<Network>> {
-        self.networks.get(&id)
+        self.find(id)
     }
 
     /// All networks, ordered by id, including those whose removal was requested.
     pub fn networks(&self) -> impl ExactSizeIterator<Item = &Arc<Network>> {
-        self.networks.values()
+        self.all()
     }
 
     /// Returns the network with this name. Ignores networks whose removal was requested.
     pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
-        self.networks
-            .get(index::find_name(&self.index.network_names, name)?)
+        self.find(*index::find_name(&self.index.network_names, name)?)
     }
 
     /// Returns the network of the routing mesh, even if its removal was requested; `None` if there
     /// is no such network.
     pub fn ingress_network(&self) -> Option<&Arc<Network>> {
-        self.networks.get(self.index.ingress.as_ref()?)
+        self.network(self.index.ingress?)
     }
 
     pub fn secret(&self, id: SecretId) -> Option<&Arc<Secret>> {
-        self.secrets.get(&id)
+        self.find(id)
     }
 
     /// All secrets, ordered by id.
     pub fn secrets(&self) -> impl ExactSizeIterator<Item = &Arc<Secret>> {
-        self.secrets.values()
+        self.all()
     }
 
     pub fn secret_by_name(&self, name: &str) -> Option<&Arc<Secret>> {
-        self.secrets
-            .get(index::find_name(&self.index.secret_names, name)?)
+        self.find(*index::find_name(&self.index.secret_names, name)?)
     }
 
     /// Services whose current spec uses a secret. Ignores services whose removal was requested.
     pub fn services_using_secret(&self, id: SecretId) -> impl Iterator<Item = &Arc<Service>> {
-        let range = (id, ServiceId::from_bits(0))..=(id, ServiceId::from_bits(u128::MAX));
-        self.index
-            .secret_users
-            .range(range)
-            .filter_map(|(_, service)| self.services.get(service))
+        let ids = self.index.secret_users.of(id);
+        ids.filter_map(|id| self.service(id))
     }
 
     pub fn config(&self, id: ConfigId) -> Option<&Arc<Config>> {
-        self.configs.get(&id)
+        self.find(id)
     }
 
     /// All configs, ordered by id.
     pub fn configs(&self) -> impl ExactSizeIterator<Item = &Arc<Config>> {
-        self.configs.values()
+        self.all()
     }
 
     pub fn config_by_name(&self, name: &str) -> Option<&Arc<Config>> {
-        self.configs
-            .get(index::find_name(&self.index.config_names, name)?)
+        self.find(*index::find_name(&self.index.config_names, name)?)
     }
 
     /// Services whose current spec uses a config. Ignores services whose removal was requested.
     pub fn services_using_config(&self, id: ConfigId) -> impl Iterator<Item = &Arc<Service>> {
-        let range = (id, ServiceId::from_bits(0))..=(id, ServiceId::from_bits(u128::MAX));
-        self.index
-            .config_users
-            .range(range)
-            .filter_map(|(_, service)| self.services.get(service))
+        let ids = self.index.config_users.of(id);
+        ids.filter_map(|id| self.service(id))
     }
 
     /// Returns the service that publishes a port on the routing mesh.
@@ -491,34 +447,6 @@ impl Store {
             .placement
             .range(range)
             .map(|((_, node), count)| (*node, count))
-    }
-
-    pub fn get(&self, key: ObjectKey) -> Option<Object> {
-        match key {
-            ObjectKey::Cluster(id) => self
-                .cluster
-                .as_ref()
-                .filter(|cluster| cluster.id == id)
-                .cloned()
-                .map(Object::Cluster),
-            ObjectKey::Node(id) => self.nodes.get(&id).cloned().map(Object::Node),
-            ObjectKey::Service(id) => self.services.get(&id).cloned().map(Object::Service),
-            ObjectKey::Task(id) => self.tasks.get(&id).cloned().map(Object::Task),
-            ObjectKey::Network(id) => self.networks.get(&id).cloned().map(Object::Network),
-            ObjectKey::Secret(id) => self.secrets.get(&id).cloned().map(Object::Secret),
-            ObjectKey::Config(id) => self.configs.get(&id).cloned().map(Object::Config),
-            ObjectKey::Attachment(id) => self.attachments.get(&id).cloned().map(Object::Attachment),
-            ObjectKey::Tag(id) => self.tags.get(&id).cloned().map(Object::Tag),
-            ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
-            ObjectKey::Stack(id) => self.stacks.get(&id).cloned().map(Object::Stack),
-            ObjectKey::Volume(id) => self.volumes.get(&id).cloned().map(Object::Volume),
-            ObjectKey::Certificate(id) => {
-                self.certificates.get(&id).cloned().map(Object::Certificate)
-            }
-            ObjectKey::Protection(id) => self.protections.get(&id).cloned().map(Object::Protection),
-            ObjectKey::ProblemRecord(id) => self.problems.get(&id).cloned().map(Object::from),
-            ObjectKey::Receiver(id) => self.receivers.get(&id).cloned().map(Object::from),
-        }
     }
 
     /// Returns the changes after `version`, oldest first. Returns `None` if the change log does not

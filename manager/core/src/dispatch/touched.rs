@@ -78,17 +78,7 @@ impl<'a> Touched<'a> {
                     self.populations.insert(attachment.node_id);
                 }
             }
-            Some(
-                Object::Cluster(_)
-                | Object::Tag(_)
-                | Object::KeptImage(_)
-                | Object::Stack(_)
-                | Object::Protection(_)
-                | Object::ProblemRecord(_)
-                | Object::Receiver(_)
-                | Object::Certificate(_),
-            )
-            | None => {}
+            _ => {}
         }
     }
 

@@ -75,20 +75,7 @@ impl Dirty {
                         }
                     }
                 }
-                (
-                    _,
-                    Some(
-                        Object::Tag(_)
-                        | Object::KeptImage(_)
-                        | Object::Stack(_)
-                        | Object::Protection(_)
-                        | Object::ProblemRecord(_)
-                        | Object::Receiver(_)
-                        | Object::Certificate(_),
-                    ),
-                ) => {}
-                (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
-                }
+                _ => {}
             }
         }
 

@@ -13,6 +13,7 @@ use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
 use shoal_proto::spec::{Labels, LogDriver, ServiceSpec, TaskSpec};
+use shoal_proto::stack::Stack;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template;
 use shoal_proto::time::Timestamp;
@@ -122,38 +123,10 @@ impl Store {
         }
     }
 
-    fn version_of(&self, key: ObjectKey) -> Option<u64> {
-        match key {
-            ObjectKey::Cluster(id) => self
-                .cluster
-                .as_ref()
-                .filter(|cluster| cluster.id == id)
-                .map(|cluster| cluster.meta.version),
-            ObjectKey::Node(id) => self.nodes.get(&id).map(|node| node.meta.version),
-            ObjectKey::Service(id) => self.services.get(&id).map(|service| service.meta.version),
-            ObjectKey::Task(id) => self.tasks.get(&id).map(|task| task.meta.version),
-            ObjectKey::Network(id) => self.networks.get(&id).map(|network| network.meta.version),
-            ObjectKey::Secret(id) => self.secrets.get(&id).map(|secret| secret.meta.version),
-            ObjectKey::Config(id) => self.configs.get(&id).map(|config| config.meta.version),
-            ObjectKey::Attachment(id) => self
-                .attachments
-                .get(&id)
-                .map(|attachment| attachment.meta.version),
-            ObjectKey::Tag(_)
-            | ObjectKey::KeptImage(_)
-            | ObjectKey::Protection(_)
-            | ObjectKey::ProblemRecord(_)
-            | ObjectKey::Receiver(_)
-            | ObjectKey::Certificate(_)
-            | ObjectKey::Stack(_)
-            | ObjectKey::Volume(_) => self.get(key).map(|object| object.meta().version),
-        }
-    }
-
     fn check(&self, key: ObjectKey, expect: Expect) -> Result<(), ApplyError> {
         let found = match expect {
             Expect::Any => return Ok(()),
-            Expect::Absent | Expect::Version(_) => self.version_of(key),
+            Expect::Absent | Expect::Version(_) => self.get(key).map(|found| found.meta().version),
         };
         match (expect, found) {
             (Expect::Absent, Some(_)) => Err(ApplyError::Exists { key }),
@@ -201,51 +174,41 @@ impl Store {
                 self.migrate(now, former_level);
                 self.record(before.map(event_of), Some(event_of(after)));
             }
-            Object::Node(node) => return self.set_node(now, Node::clone(node)),
-            Object::Service(service) => return self.set_service(now, Service::clone(service)),
+            Object::Node(node) => self.set_node(now, Node::clone(node))?,
+            Object::Service(service) => self.set_service(now, Service::clone(service))?,
             Object::Task(task) => {
-                return self.set_task(now, self.task(task.id).cloned(), Task::clone(task));
+                self.set_task(now, self.task(task.id).cloned(), Task::clone(task))?;
             }
-            Object::Network(network) => {
-                let before = self.networks.get(&network.id).cloned();
-                let mut after = (**network).clone();
-                after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-                self.index
-                    .network_changed(before.as_deref(), Some(&after))?;
-                let after = Arc::new(after);
-                self.networks.insert(after.id, Arc::clone(&after));
-                self.record(before.map(Object::Network), Some(Object::Network(after)));
+            Object::Attachment(attachment) => {
+                self.check_attachment(attachment)?;
+                self.put_indexed(now, object.clone())?;
             }
-            Object::Secret(secret) => {
-                let before = self.secrets.get(&secret.id).cloned();
-                let mut after = (**secret).clone();
-                after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-                self.index.secret_changed(before.as_deref(), Some(&after))?;
-                let after = Arc::new(after);
-                self.secrets.insert(after.id, Arc::clone(&after));
-                self.record(before.map(Object::Secret), Some(Object::Secret(after)));
-            }
-            Object::Config(config) => {
-                let before = self.configs.get(&config.id).cloned();
-                let mut after = (**config).clone();
-                after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-                self.index.config_changed(before.as_deref(), Some(&after))?;
-                let after = Arc::new(after);
-                self.configs.insert(after.id, Arc::clone(&after));
-                self.record(before.map(Object::Config), Some(Object::Config(after)));
-            }
-            Object::Attachment(attachment) => self.put_attachment(now, attachment)?,
-            Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
-            Object::Protection(record) => self.put_protection(now, (**record).clone()),
-            Object::ProblemRecord(record) => self.put_problem_record(now, (**record).clone()),
-            Object::Receiver(receiver) => self.put_receiver(now, (**receiver).clone()),
-            Object::Certificate(record) => self.put_certificate(now, (**record).clone()),
-            Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
-            Object::Stack(stack) => self.put_stack(now, (**stack).clone()),
+            Object::Stack(stack) => self.put_stack(now, Stack::clone(stack)),
             Object::Volume(volume) => self.put_volume(now, volume)?,
+            _ => self.put_indexed(now, object.clone())?,
         }
 
         Ok(true)
+    }
+
+    fn put_indexed(&mut self, now: Timestamp, after: Object) -> Result<(), ApplyError> {
+        self.index
+            .changed(self.get(after.key()).as_ref(), Some(&after))?;
+        self.write(now, after);
+        Ok(())
+    }
+
+    /// Stores the next version of an object that [`Index`](super::Index) has accepted, or does not cover.
+    pub(super) fn write(&mut self, now: Timestamp, mut after: Object) {
+        let before = self.get(after.key());
+        *after.meta_mut() = self.meta(now, before.as_ref().map(Object::meta));
+        self.replace(before, after);
+    }
+
+    /// Stores an object with the version that it has.
+    pub(super) fn replace(&mut self, before: Option<Object>, after: Object) {
+        self.insert(after.clone());
+        self.record(before, Some(after));
     }
 
     /// Derives the state that a risen level adds.
@@ -262,60 +225,36 @@ impl Store {
 
     /// Refuses an attachment whose node or network was removed, because nothing would ever delete
     /// it.
-    fn put_attachment(
-        &mut self,
-        now: Timestamp,
-        attachment: &Attachment,
-    ) -> Result<(), ApplyError> {
-        let network = ObjectKey::Network(attachment.network);
-        if self
-            .networks
-            .get(&attachment.network)
-            .is_none_or(|network| network.pending_delete)
-        {
-            return Err(ApplyError::Missing { key: network });
+    fn check_attachment(&self, attachment: &Attachment) -> Result<(), ApplyError> {
+        let Attachment {
+            node_id, network, ..
+        } = *attachment;
+        if self.network(network).is_none_or(|one| one.pending_delete) {
+            let key = ObjectKey::Network(network);
+            return Err(ApplyError::Missing { key });
+        }
+        if self.node(node_id).is_none() {
+            let key = ObjectKey::Node(node_id);
+            return Err(ApplyError::Missing { key });
         }
 
-        let node = ObjectKey::Node(attachment.node_id);
-        if !self.nodes.contains_key(&attachment.node_id) {
-            return Err(ApplyError::Missing { key: node });
-        }
-
-        let before = self.attachments.get(&attachment.id).cloned();
-        let mut after = attachment.clone();
-        after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-        let twin = self.attachment_of(after.node_id, after.network, &after.container_id);
-        if let Some(twin) = twin.filter(|twin| twin.id != after.id) {
-            return Err(ApplyError::Exists {
+        match self.attachment_of(node_id, network, &attachment.container_id) {
+            Some(twin) if twin.id != attachment.id => Err(ApplyError::Exists {
                 key: ObjectKey::Attachment(twin.id),
-            });
+            }),
+            _ => Ok(()),
         }
-
-        self.index
-            .attachment_changed(before.as_deref(), Some(&after))?;
-        let after = Arc::new(after);
-        self.attachments.insert(after.id, Arc::clone(&after));
-        self.record(
-            before.map(Object::Attachment),
-            Some(Object::Attachment(after)),
-        );
-        Ok(())
     }
 
-    fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<bool, ApplyError> {
-        let before = self.nodes.get(&after.id).cloned();
-        after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-        self.track_availability(now, before.as_deref(), &mut after);
-        after.tunnel = self.index.tunnel_ends.end_of(before.as_deref(), &after);
-        self.index.node_changed(before.as_deref(), Some(&after))?;
-        let after = Arc::new(after);
-        self.nodes.insert(after.id, Arc::clone(&after));
-        self.record(before.map(Object::Node), Some(Object::Node(after)));
-        Ok(true)
+    fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<(), ApplyError> {
+        let before = self.node(after.id).map(Arc::as_ref);
+        self.track_availability(now, before, &mut after);
+        after.tunnel = self.index.tunnel_ends.end_of(before, &after);
+        self.put_indexed(now, after.into())
     }
 
-    fn set_service(&mut self, now: Timestamp, mut after: Service) -> Result<bool, ApplyError> {
-        let before = self.services.get(&after.id).cloned();
+    fn set_service(&mut self, now: Timestamp, mut after: Service) -> Result<(), ApplyError> {
+        let before = self.service(after.id).cloned();
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if let Some(old) = before.as_ref() {
             share_specs(&mut after, old);
@@ -325,10 +264,8 @@ impl Store {
         self.index
             .service_changed(before.as_deref(), Some(&after))?;
         self.track_former_homes(before.as_deref(), &after);
-        let after = Arc::new(after);
-        self.services.insert(after.id, Arc::clone(&after));
-        self.record(before.map(Object::Service), Some(Object::Service(after)));
-        Ok(true)
+        self.replace(before.map(Object::Service), after.into());
+        Ok(())
     }
 
     fn set_task(
@@ -338,7 +275,7 @@ impl Store {
         mut after: Task,
     ) -> Result<bool, ApplyError> {
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-        if let Some(service) = self.services.get(&after.service_id) {
+        if let Some(service) = self.service(after.service_id) {
             intern(&mut after.spec, &service.spec.task);
         }
         if let Some(name) = self.index.shared_names.get(&after.service_id)
@@ -362,9 +299,7 @@ impl Store {
         self.track_home(before.as_deref(), &mut after);
         self.track_volumes(now, before.as_deref(), &mut after);
         self.index.task_changed(before.as_deref(), Some(&after))?;
-        let after = Arc::new(after);
-        self.tasks.insert(after.id, Arc::clone(&after));
-        self.record(before.map(Object::Task), Some(Object::Task(after)));
+        self.replace(before.map(Object::Task), after.into());
         Ok(true)
     }
 
@@ -376,17 +311,15 @@ impl Store {
         let container = &spec.task.container;
         let is_template = || {
             let secret = |id| {
-                self.secrets
-                    .get(id)
+                self.secret(id)
                     .is_some_and(|secret| secret.spec.is_template)
             };
             let config = |id| {
-                self.configs
-                    .get(id)
+                self.config(id)
                     .is_some_and(|config| config.spec.is_template)
             };
-            container.secrets.iter().any(|one| secret(&one.id))
-                || container.configs.iter().any(|one| config(&one.id))
+            container.secrets.iter().any(|one| secret(one.id))
+                || container.configs.iter().any(|one| config(one.id))
         };
         let wanted =
             !labels.is_empty() && (template::uses_service_labels(container) || is_template());
@@ -396,8 +329,7 @@ impl Store {
     fn new_task(&mut self, now: Timestamp, new: &NewTask) -> Result<bool, ApplyError> {
         let service_key = ObjectKey::Service(new.service_id);
         let service = self
-            .services
-            .get(&new.service_id)
+            .service(new.service_id)
             .ok_or(ApplyError::Missing { key: service_key })?;
         if service.spec_version != new.spec_version {
             return Err(ApplyError::Stale {
@@ -528,7 +460,7 @@ impl Store {
         id: ServiceId,
         patch: &ServicePatch,
     ) -> Result<bool, ApplyError> {
-        let Some(before) = self.services.get(&id) else {
+        let Some(before) = self.service(id) else {
             return Ok(false);
         };
         let mut after = Service::clone(before);
@@ -546,14 +478,11 @@ impl Store {
             return Ok(false);
         }
         if newer::is_same_service(before, &after) {
-            let before = Arc::clone(before);
-            let after = Arc::new(after);
-            self.services.insert(id, Arc::clone(&after));
-            self.record(Some(Object::Service(before)), Some(Object::Service(after)));
+            self.replace(Some(Arc::clone(before).into()), after.into());
             return Ok(true);
         }
 
-        self.set_service(now, after)
+        self.set_service(now, after).map(|()| true)
     }
 
     fn patch_node(
@@ -562,7 +491,7 @@ impl Store {
         id: NodeId,
         patch: &NodePatch,
     ) -> Result<bool, ApplyError> {
-        let Some(before) = self.nodes.get(&id) else {
+        let Some(before) = self.node(id) else {
             return Ok(false);
         };
         if patch.if_session_manager.is_some()
@@ -594,89 +523,46 @@ impl Store {
             return Ok(false);
         }
         if newer::is_same_node(before, &after) {
-            let before = Arc::clone(before);
-            let after = Arc::new(after);
-            self.nodes.insert(id, Arc::clone(&after));
-            self.record(Some(Object::Node(before)), Some(Object::Node(after)));
+            self.replace(Some(Arc::clone(before).into()), after.into());
             return Ok(true);
         }
 
-        self.set_node(now, after)
+        self.set_node(now, after).map(|()| true)
     }
 
     fn delete(&mut self, now: Timestamp, key: ObjectKey) -> Result<bool, ApplyError> {
-        let before = match key {
-            ObjectKey::Cluster(_) => return Err(ApplyError::InUse { key, user: key }),
-            ObjectKey::Node(id) => match self.nodes.get(&id).cloned() {
-                Some(node) => {
-                    if let Some(attachment) = self.attachments_of_node(id).next() {
-                        return Err(ApplyError::InUse {
-                            key,
-                            user: ObjectKey::Attachment(attachment.id),
-                        });
-                    }
+        if let Some(user) = self.user_of(key) {
+            return Err(ApplyError::InUse { key, user });
+        }
+        if let ObjectKey::Stack(id) = key {
+            self.former_homes.remove(&id);
+        }
 
-                    self.nodes.remove(&id);
-                    self.index.node_changed(Some(&node), None)?;
-                    self.release_volumes(now, id);
-                    Object::Node(node)
-                }
-                None => return Ok(false),
-            },
-            ObjectKey::Service(id) => match self.delete_service(id)? {
-                Some(service) => Object::Service(service),
-                None => return Ok(false),
-            },
-            ObjectKey::Task(id) => match self.tasks.remove(&id) {
-                Some(task) => {
-                    self.index.task_changed(Some(&task), None)?;
-                    Object::Task(task)
-                }
-                None => return Ok(false),
-            },
-            ObjectKey::Network(id) => {
-                if let Some(user) = self.user_of_network(id) {
-                    return Err(ApplyError::InUse { key, user });
-                }
-
-                let Some(network) = self.networks.remove(&id) else {
-                    return Ok(false);
-                };
-                self.index.network_changed(Some(&network), None)?;
-                Object::Network(network)
-            }
-            ObjectKey::Secret(id) => match self.secrets.remove(&id) {
-                Some(secret) => {
-                    self.index.secret_changed(Some(&secret), None)?;
-                    Object::Secret(secret)
-                }
-                None => return Ok(false),
-            },
-            ObjectKey::Config(id) => match self.configs.remove(&id) {
-                Some(config) => {
-                    self.index.config_changed(Some(&config), None)?;
-                    Object::Config(config)
-                }
-                None => return Ok(false),
-            },
-            ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
-            ObjectKey::Protection(id) => return Ok(self.delete_protection(id)),
-            ObjectKey::ProblemRecord(id) => return Ok(self.delete_problem_record(id)),
-            ObjectKey::Receiver(id) => return Ok(self.delete_receiver(id)),
-            ObjectKey::Certificate(id) => return Ok(self.delete_certificate(id)),
-            ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
-            ObjectKey::Stack(id) => return Ok(self.delete_stack(id)),
-            ObjectKey::Volume(id) => return Ok(self.delete_volume(id)),
-            ObjectKey::Attachment(id) => match self.attachments.remove(&id) {
-                Some(attachment) => {
-                    self.index.attachment_changed(Some(&attachment), None)?;
-                    Object::Attachment(attachment)
-                }
-                None => return Ok(false),
-            },
+        let Some(before) = self.remove(key) else {
+            return Ok(false);
         };
+        self.index.changed(Some(&before), None)?;
+        match key {
+            ObjectKey::Node(id) => self.release_volumes(now, id),
+            ObjectKey::Service(id) => self.forget_homes(id),
+            _ => {}
+        }
         self.record(Some(before), None);
         Ok(true)
+    }
+
+    /// Returns an object that keeps another one from being deleted. The cluster keeps itself.
+    fn user_of(&self, key: ObjectKey) -> Option<ObjectKey> {
+        match key {
+            ObjectKey::Cluster(_) => Some(key),
+            ObjectKey::Node(id) => {
+                let attached = self.node(id).and(self.attachments_of_node(id).next());
+                Some(ObjectKey::Attachment(attached?.id))
+            }
+            ObjectKey::Service(id) => Some(ObjectKey::Task(self.tasks_of_service(id).next()?.id)),
+            ObjectKey::Network(id) => self.user_of_network(id),
+            _ => None,
+        }
     }
 
     fn user_of_network(&self, id: NetworkId) -> Option<ObjectKey> {
@@ -695,23 +581,7 @@ impl Store {
         task.or(service).or(attached)
     }
 
-    fn delete_service(&mut self, id: ServiceId) -> Result<Option<Arc<Service>>, ApplyError> {
-        if let Some(task) = self.tasks_of_service(id).next() {
-            return Err(ApplyError::InUse {
-                key: ObjectKey::Service(id),
-                user: ObjectKey::Task(task.id),
-            });
-        }
-
-        let Some(service) = self.services.remove(&id) else {
-            return Ok(None);
-        };
-        self.index.service_changed(Some(&service), None)?;
-        self.forget_homes(id);
-        Ok(Some(service))
-    }
-
-    pub(super) fn meta(&self, now: Timestamp, before: Option<&Meta>) -> Meta {
+    fn meta(&self, now: Timestamp, before: Option<&Meta>) -> Meta {
         Meta {
             version: self.version,
             created_at: before.map_or(now, |meta| meta.created_at),
@@ -719,10 +589,15 @@ impl Store {
         }
     }
 
+    /// Updates the indexes that refuse nothing, and the digest.
+    pub(super) fn track(&mut self, before: Option<&Object>, after: Option<&Object>) {
+        self.track_membership(before, after);
+        self.volume_index.track(before, after);
+        self.track_digest(before, after);
+    }
+
     pub(super) fn record(&mut self, before: Option<Object>, after: Option<Object>) {
-        self.track_membership(before.as_ref(), after.as_ref());
-        self.volume_index.track(before.as_ref(), after.as_ref());
-        self.track_digest(before.as_ref(), after.as_ref());
+        self.track(before.as_ref(), after.as_ref());
         self.log.push(Event {
             version: self.version,
             before,

@@ -8,10 +8,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ProtectionId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
-use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::store::change::Object;
 
 pub fn no_target(name: &str) -> Failure {
     Failure::not_found(format!(
@@ -70,30 +68,14 @@ impl Store {
 
     /// The empty name selects the record of the cluster itself.
     pub fn protection(&self, service: &str) -> Option<&Arc<Protection>> {
-        self.protections.get(&ProtectionId::of(service))
+        self.find(ProtectionId::of(service))
     }
 
     pub fn protections(&self) -> impl Iterator<Item = &Arc<Protection>> {
-        self.protections.values()
+        self.all()
     }
 
     pub fn runs(&self, service: &str, part: &str, chore: Chore) -> Option<&Runs> {
         self.protection(service)?.parts.get(part)?.runs.get(&chore)
-    }
-
-    pub(super) fn put_protection(&mut self, now: Timestamp, mut record: Protection) {
-        let id = record.id();
-        record.meta = self.meta(now, self.protections.get(&id).map(|old| &old.meta));
-        let after = Arc::new(record);
-        let before = self.protections.insert(id, Arc::clone(&after));
-        self.record(before.map(Object::Protection), Some(after.into()));
-    }
-
-    /// Returns whether the record existed.
-    pub(super) fn delete_protection(&mut self, id: ProtectionId) -> bool {
-        let before = self.protections.remove(&id);
-        before
-            .map(|old| self.record(Some(old.into()), None))
-            .is_some()
     }
 }

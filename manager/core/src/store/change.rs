@@ -16,191 +16,19 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::backup::Protection;
-use shoal_proto::certificate::Certificate;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::id::{
-    AttachmentId, CertificateId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, ProblemId,
-    ProtectionId, ReceiverId, SecretId, ServiceId, StackId, TaskId, VolumeId,
-};
-use shoal_proto::image::{KeptImage, Tag};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::object::{
-    Attachment, Cluster, Config, Endpoint, ManagerMember, Meta, Network, NetworkAttachment, Node,
-    NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
-    Volume,
+    Endpoint, ManagerMember, NetworkAttachment, NodeDescription, NodeStatus, RestartTrack,
+    TaskStatus, UpdateStatus,
 };
-use shoal_proto::problem::ProblemRecord;
-use shoal_proto::receiver::Receiver;
 use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
-use shoal_proto::stack::{Stack, StackState, Step};
+use shoal_proto::stack::{StackState, Step};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Object {
-    Cluster(Arc<Cluster>),
-    Node(Arc<Node>),
-    Service(Arc<Service>),
-    Task(Arc<Task>),
-    Network(Arc<Network>),
-    Secret(Arc<Secret>),
-    Config(Arc<Config>),
-    /// The connection of a plain container (not a task) to a cluster network.
-    Attachment(Arc<Attachment>),
-    Tag(Arc<Tag>),
-    KeptImage(Arc<KeptImage>),
-    Stack(Arc<Stack>),
-    Volume(Arc<Volume>),
-    Protection(Arc<Protection>),
-    Certificate(Arc<Certificate>),
-    ProblemRecord(Arc<ProblemRecord>),
-    Receiver(Arc<Receiver>),
-}
-
-impl Object {
-    pub fn key(&self) -> ObjectKey {
-        match self {
-            Self::Cluster(cluster) => ObjectKey::Cluster(cluster.id),
-            Self::Node(node) => ObjectKey::Node(node.id),
-            Self::Service(service) => ObjectKey::Service(service.id),
-            Self::Task(task) => ObjectKey::Task(task.id),
-            Self::Network(network) => ObjectKey::Network(network.id),
-            Self::Secret(secret) => ObjectKey::Secret(secret.id),
-            Self::Config(config) => ObjectKey::Config(config.id),
-            Self::Attachment(attachment) => ObjectKey::Attachment(attachment.id),
-            Self::Tag(tag) => ObjectKey::Tag(ImageNameId::of(&tag.name)),
-            Self::KeptImage(kept) => ObjectKey::KeptImage(ImageNameId::of(&kept.image.name)),
-            Self::Stack(stack) => ObjectKey::Stack(stack.id()),
-            Self::Volume(volume) => ObjectKey::Volume(volume.id),
-            Self::Protection(record) => ObjectKey::Protection(record.id()),
-            Self::Certificate(record) => ObjectKey::Certificate(record.id()),
-            Self::ProblemRecord(record) => ObjectKey::ProblemRecord(record.id()),
-            Self::Receiver(receiver) => ObjectKey::Receiver(receiver.id()),
-        }
-    }
-
-    pub fn meta(&self) -> &Meta {
-        match self {
-            Self::Cluster(cluster) => &cluster.meta,
-            Self::Node(node) => &node.meta,
-            Self::Service(service) => &service.meta,
-            Self::Task(task) => &task.meta,
-            Self::Network(network) => &network.meta,
-            Self::Secret(secret) => &secret.meta,
-            Self::Config(config) => &config.meta,
-            Self::Attachment(attachment) => &attachment.meta,
-            Self::Tag(tag) => &tag.meta,
-            Self::KeptImage(kept) => &kept.meta,
-            Self::Stack(stack) => &stack.meta,
-            Self::Volume(volume) => &volume.meta,
-            Self::Protection(record) => &record.meta,
-            Self::Certificate(record) => &record.meta,
-            Self::ProblemRecord(record) => &record.meta,
-            Self::Receiver(receiver) => &receiver.meta,
-        }
-    }
-}
-
-macro_rules! into_object {
-    ($($kind:ident),*) => {$(
-        impl From<$kind> for Object {
-            fn from(object: $kind) -> Self {
-                Self::$kind(Arc::new(object))
-            }
-        }
-        impl From<Arc<$kind>> for Object {
-            fn from(object: Arc<$kind>) -> Self {
-                Self::$kind(object)
-            }
-        }
-    )*};
-}
-into_object!(
-    Cluster,
-    Node,
-    Service,
-    Task,
-    Network,
-    Secret,
-    Config,
-    Attachment,
-    Tag,
-    KeptImage,
-    Stack,
-    Volume,
-    Protection,
-    Certificate,
-    ProblemRecord,
-    Receiver
-);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ObjectKey {
-    Cluster(ClusterId),
-    Node(NodeId),
-    Service(ServiceId),
-    Task(TaskId),
-    Network(NetworkId),
-    Secret(SecretId),
-    Config(ConfigId),
-    Attachment(AttachmentId),
-    Tag(ImageNameId),
-    KeptImage(ImageNameId),
-    Stack(StackId),
-    Volume(VolumeId),
-    Protection(ProtectionId),
-    Certificate(CertificateId),
-    ProblemRecord(ProblemId),
-    Receiver(ReceiverId),
-}
-
-impl ObjectKey {
-    /// Returns the name of this kind of object, for messages.
-    pub const fn kind(self) -> &'static str {
-        match self {
-            Self::Cluster(_) => "cluster",
-            Self::Node(_) => "node",
-            Self::Service(_) => "service",
-            Self::Task(_) => "task",
-            Self::Network(_) => "network",
-            Self::Secret(_) => "secret",
-            Self::Config(_) => "config",
-            Self::Attachment(_) => "attachment",
-            Self::Tag(_) => "tag",
-            Self::KeptImage(_) => "image",
-            Self::Stack(_) => "stack",
-            Self::Volume(_) => "volume",
-            Self::Protection(_) => "record of backups",
-            Self::Certificate(_) => "certificate",
-            Self::ProblemRecord(_) => "record of a problem",
-            Self::Receiver(_) => "receiver",
-        }
-    }
-}
-
-impl std::fmt::Display for ObjectKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Cluster(id) => write!(f, "cluster {id}"),
-            Self::Node(id) => write!(f, "node {id}"),
-            Self::Service(id) => write!(f, "service {id}"),
-            Self::Task(id) => write!(f, "task {id}"),
-            Self::Network(id) => write!(f, "network {id}"),
-            Self::Secret(id) => write!(f, "secret {id}"),
-            Self::Config(id) => write!(f, "config {id}"),
-            Self::Attachment(id) => write!(f, "attachment {id}"),
-            Self::Tag(id) => write!(f, "tag {id}"),
-            Self::KeptImage(id) => write!(f, "image {id}"),
-            Self::Stack(id) => write!(f, "stack {id}"),
-            Self::Volume(id) => write!(f, "volume {id}"),
-            Self::Certificate(id) => write!(f, "certificate {id}"),
-            Self::Protection(id) => write!(f, "record of backups {id}"),
-            Self::ProblemRecord(id) => write!(f, "record of a problem {id}"),
-            Self::Receiver(id) => write!(f, "receiver {id}"),
-        }
-    }
-}
+pub use super::kinds::{Object, ObjectKey};
 
 /// Condition on the present object; the store refuses a change whose condition is not met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

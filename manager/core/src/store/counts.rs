@@ -9,6 +9,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
 use super::Store;
+use super::relation::Relation;
 
 /// Counters by key, without those that are zero.
 #[derive(Debug, Clone, PartialEq)]
@@ -65,8 +66,8 @@ pub(super) struct Counts {
     reachable: OrdSet<NodeId>,
     /// Nodes that have running tasks, but are down, disconnected or removed.
     stranded: OrdSet<NodeId>,
-    notable: OrdSet<(ServiceId, TaskId)>,
-    hindered: OrdSet<(ServiceId, TaskId)>,
+    notable: Relation<ServiceId, TaskId>,
+    hindered: Relation<ServiceId, TaskId>,
 }
 
 fn is_notable(task: &Task) -> bool {
@@ -108,16 +109,16 @@ impl Counts {
             .shift(emptied.map(|key| key.0), entered.map(|key| key.0));
 
         if let Some(task) = before.filter(|task| is_notable(task)) {
-            self.notable.remove(&(task.service_id, task.id));
+            self.notable.remove(task.service_id, task.id);
         }
         if let Some(task) = after.filter(|task| is_notable(task)) {
-            self.notable.insert((task.service_id, task.id));
+            self.notable.insert(task.service_id, task.id);
         }
         if let Some(task) = before.filter(|task| is_hindered(task)) {
-            self.hindered.remove(&(task.service_id, task.id));
+            self.hindered.remove(task.service_id, task.id);
         }
         if let Some(task) = after.filter(|task| is_hindered(task)) {
-            self.hindered.insert((task.service_id, task.id));
+            self.hindered.insert(task.service_id, task.id);
         }
     }
 
@@ -199,16 +200,14 @@ impl Store {
 
     /// The tasks of a service that have an error, have completed, or replace a failed task.
     pub fn notable_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (service, TaskId::from_bits(0))..=(service, TaskId::from_bits(u128::MAX));
-        let ids = self.index.counts.notable.range(range);
-        ids.filter_map(|(_, task)| self.tasks.get(task))
+        let ids = self.index.counts.notable.of(service);
+        ids.filter_map(|id| self.task(id))
     }
 
     /// The tasks of a service that should run, but that an error keeps from getting a node or from starting.
     pub(crate) fn hindered_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (service, TaskId::from_bits(0))..=(service, TaskId::from_bits(u128::MAX));
-        let ids = self.index.counts.hindered.range(range);
-        ids.filter_map(|(_, task)| self.tasks.get(task))
+        let ids = self.index.counts.hindered.of(service);
+        ids.filter_map(|id| self.task(id))
     }
 }
 

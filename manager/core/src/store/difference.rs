@@ -1,10 +1,10 @@
 //! The difference between two versions of the store, for a reader that the log of changes has left behind.
 
-use std::sync::Arc;
-
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use shoal_proto::object::{Attachment, Config, Network, Node, Secret, Service, Volume};
 
+use super::kinds::Kind;
 use super::{Event, Store};
 use crate::store::change::Object;
 
@@ -12,24 +12,28 @@ impl Store {
     /// Returns one event for each object that nodes may need, and that differs from `old`. The comparison skips the
     /// branches that both versions share, so its cost grows with the difference.
     pub fn difference_from(&self, old: &Self) -> Vec<Event> {
-        self.compare(&old.nodes, &self.nodes)
-            .chain(self.compare(&old.services, &self.services))
+        let of = |row: usize| self.compare(&old.tables[row], &self.tables[row]);
+        let later = [
+            Network::ROW,
+            Secret::ROW,
+            Config::ROW,
+            Attachment::ROW,
+            Volume::ROW,
+        ];
+        of(Node::ROW)
+            .chain(of(Service::ROW))
             .chain(self.compare(&old.tasks, &self.tasks))
-            .chain(self.compare(&old.networks, &self.networks))
-            .chain(self.compare(&old.secrets, &self.secrets))
-            .chain(self.compare(&old.configs, &self.configs))
-            .chain(self.compare(&old.attachments, &self.attachments))
-            .chain(self.compare(&old.volumes, &self.volumes))
+            .chain(later.into_iter().flat_map(of))
             .collect()
     }
 
-    fn compare<'a, K: Ord, T: PartialEq>(
+    fn compare<'a, K: Ord, T: PartialEq + Clone>(
         &'a self,
-        old: &'a OrdMap<K, Arc<T>>,
-        new: &'a OrdMap<K, Arc<T>>,
+        old: &'a OrdMap<K, T>,
+        new: &'a OrdMap<K, T>,
     ) -> impl Iterator<Item = Event>
     where
-        Object: From<Arc<T>>,
+        Object: From<T>,
     {
         old.diff(new).map(|item| {
             let (before, after) = match item {

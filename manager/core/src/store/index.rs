@@ -15,9 +15,11 @@ use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
 use super::counts::Counts;
+use super::kinds::Kind;
+use super::relation::Relation;
 use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
-use crate::store::change::ApplyError;
+use crate::store::change::{ApplyError, Object};
 pub use usage::{NodeUsage, PlacementCount};
 pub(crate) use usage::{host_ports, ingress_ports};
 
@@ -34,18 +36,18 @@ pub(crate) struct Index {
     pub(super) by_slot: OrdSet<(ServiceId, u64, TaskId)>,
     pub(super) by_node: OrdSet<(NodeId, ServiceId, TaskId)>,
     /// Tasks that wait for their addresses.
-    pub(super) unallocated: OrdSet<(ServiceId, TaskId)>,
+    pub(super) unallocated: Relation<ServiceId, TaskId>,
     /// Tasks that have their addresses and wait for a node.
     pub(super) unassigned: OrdSet<(ServiceId, u64, TaskId)>,
     pub(super) managers: OrdSet<NodeId>,
     pub(super) counts: Counts,
     pub(super) usage: OrdMap<NodeId, Arc<NodeUsage>>,
     pub(super) placement: OrdMap<(ServiceId, NodeId), PlacementCount>,
-    pub(super) network_tasks: OrdSet<(NetworkId, TaskId)>,
+    pub(super) network_tasks: Relation<NetworkId, TaskId>,
     pub(super) network_nodes: OrdMap<(NetworkId, NodeId), u32>,
-    pub(super) network_attachments: OrdSet<(NetworkId, AttachmentId)>,
-    pub(super) node_attachments: OrdSet<(NodeId, AttachmentId)>,
-    pub(super) network_services: OrdSet<(NetworkId, ServiceId)>,
+    pub(super) network_attachments: Relation<NetworkId, AttachmentId>,
+    pub(super) node_attachments: Relation<NodeId, AttachmentId>,
+    pub(super) network_services: Relation<NetworkId, ServiceId>,
     pub(super) spaces: OrdMap<NetworkId, AddressSpace>,
     pub(super) ports: OrdMap<(Protocol, u16), ServiceId>,
     pub(super) vnis: OrdMap<u32, NetworkId>,
@@ -56,8 +58,8 @@ pub(crate) struct Index {
     pub(super) ingress: Option<NetworkId>,
     pub(super) tunnel_ends: TunnelEnds,
     pub(super) routes: RouteIndex,
-    pub(super) secret_users: OrdSet<(SecretId, ServiceId)>,
-    pub(super) config_users: OrdSet<(ConfigId, ServiceId)>,
+    pub(super) secret_users: Relation<SecretId, ServiceId>,
+    pub(super) config_users: Relation<ConfigId, ServiceId>,
     pub(super) port_cursor: u16,
     pub(super) vni_cursor: u32,
     pub(super) subnet_cursor: u32,
@@ -87,6 +89,28 @@ fn failed_on(task: &Task) -> Option<NodeId> {
 }
 
 impl Index {
+    /// Updates the indexes for a changed object, and refuses one whose name, address or port is taken.
+    pub(super) fn changed(
+        &mut self,
+        before: Option<&Object>,
+        after: Option<&Object>,
+    ) -> Result<(), ApplyError> {
+        fn of<T: Kind>(object: Option<&Object>) -> Option<&T> {
+            object.and_then(T::of).map(Arc::as_ref)
+        }
+
+        match before.or(after) {
+            Some(Object::Task(_)) => self.task_changed(of(before), of(after)),
+            Some(Object::Node(_)) => self.node_changed(of(before), of(after)),
+            Some(Object::Service(_)) => self.service_changed(of(before), of(after)),
+            Some(Object::Network(_)) => self.network_changed(of(before), of(after)),
+            Some(Object::Secret(_)) => self.secret_changed(of(before), of(after)),
+            Some(Object::Config(_)) => self.config_changed(of(before), of(after)),
+            Some(Object::Attachment(_)) => self.attachment_changed(of(before), of(after)),
+            _ => Ok(()),
+        }
+    }
+
     /// Updates the indexes for a changed task. `before` is `None` for a new task, and `after` is
     /// `None` for a deleted one.
     pub(super) fn task_changed(
@@ -180,30 +204,24 @@ impl Index {
 
     fn enter_queue(&mut self, task: &Task) {
         match queue(task) {
-            Some(true) => self
-                .unallocated
-                .insert((task.service_id, task.id))
-                .map(|_| ()),
-            Some(false) => self
-                .unassigned
-                .insert((task.service_id, task.spec_version, task.id))
-                .map(|_| ()),
-            None => None,
-        };
+            Some(true) => self.unallocated.insert(task.service_id, task.id),
+            Some(false) => {
+                self.unassigned
+                    .insert((task.service_id, task.spec_version, task.id));
+            }
+            None => {}
+        }
     }
 
     fn leave_queue(&mut self, task: &Task) {
         match queue(task) {
-            Some(true) => self
-                .unallocated
-                .remove(&(task.service_id, task.id))
-                .map(|_| ()),
-            Some(false) => self
-                .unassigned
-                .remove(&(task.service_id, task.spec_version, task.id))
-                .map(|_| ()),
-            None => None,
-        };
+            Some(true) => self.unallocated.remove(task.service_id, task.id),
+            Some(false) => {
+                self.unassigned
+                    .remove(&(task.service_id, task.spec_version, task.id));
+            }
+            None => {}
+        }
     }
 
     fn occupy(&mut self, task: &Task) {
@@ -272,7 +290,7 @@ impl Index {
         }
 
         for attachment in &task.networks {
-            self.network_tasks.insert((attachment.network, task.id));
+            self.network_tasks.insert(attachment.network, task.id);
             if let Some(node) = occupied_node(task) {
                 self.join_network(attachment.network, node);
             }
@@ -298,7 +316,7 @@ impl Index {
         }
 
         for attachment in &task.networks {
-            self.network_tasks.remove(&(attachment.network, task.id));
+            self.network_tasks.remove(attachment.network, task.id);
             if let Some(node) = occupied_node(task) {
                 self.leave_network(attachment.network, node);
             }
@@ -402,11 +420,11 @@ impl Index {
             }
 
             for secret in &service.spec.task.container.secrets {
-                self.secret_users.insert((secret.id, id));
+                self.secret_users.insert(secret.id, id);
             }
 
             for config in &service.spec.task.container.configs {
-                self.config_users.insert((config.id, id));
+                self.config_users.insert(config.id, id);
             }
         }
         if service.pending_delete && service.spec.task.container.writes_data() {
@@ -420,7 +438,7 @@ impl Index {
         }
 
         for network in networks_of(service) {
-            self.network_services.insert((network, id));
+            self.network_services.insert(network, id);
         }
 
         if Flaw::ForgottenVips.is_planted() {
@@ -447,16 +465,16 @@ impl Index {
             }
 
             for secret in &service.spec.task.container.secrets {
-                self.secret_users.remove(&(secret.id, id));
+                self.secret_users.remove(secret.id, id);
             }
 
             for config in &service.spec.task.container.configs {
-                self.config_users.remove(&(config.id, id));
+                self.config_users.remove(config.id, id);
             }
         }
 
         for network in networks_of(service) {
-            self.network_services.remove(&(network, id));
+            self.network_services.remove(network, id);
         }
 
         for vip in &service.endpoint.virtual_ips {
@@ -472,8 +490,8 @@ impl Index {
         after: Option<&Attachment>,
     ) -> Result<(), ApplyError> {
         if let Some(old) = before {
-            self.node_attachments.remove(&(old.node_id, old.id));
-            self.network_attachments.remove(&(old.network, old.id));
+            self.node_attachments.remove(old.node_id, old.id);
+            self.network_attachments.remove(old.network, old.id);
             self.leave_network(old.network, old.node_id);
             if old.has_address() {
                 self.release_address(old.network, old.addr.addr());
@@ -481,8 +499,8 @@ impl Index {
         }
 
         let Some(new) = after else { return Ok(()) };
-        self.node_attachments.insert((new.node_id, new.id));
-        self.network_attachments.insert((new.network, new.id));
+        self.node_attachments.insert(new.node_id, new.id);
+        self.network_attachments.insert(new.network, new.id);
         self.join_network(new.network, new.node_id);
         if !new.has_address() {
             return Ok(());

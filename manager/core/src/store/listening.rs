@@ -11,7 +11,6 @@ use shoal_proto::object::{Service, Task, TaskStatus, UpdateState};
 use shoal_proto::task_state::TaskState;
 
 use super::Store;
-use crate::store::change::Object;
 
 /// Returns whether the only news of a report is that a running task listens.
 pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
@@ -56,12 +55,11 @@ impl Store {
             && task.desired_state == TaskState::Running
             && let Some(before) = self.unaware_service(task).cloned()
         {
-            let after = Arc::new(Service {
+            let after = Service {
                 listens: true,
                 ..Service::clone(&before)
-            });
-            self.services.insert(after.id, Arc::clone(&after));
-            self.record(Some(Object::Service(before)), Some(Object::Service(after)));
+            };
+            self.replace(Some(before.into()), after.into());
         }
     }
 

@@ -7,10 +7,8 @@ use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{CertificateId, ServiceId};
 use shoal_proto::object::Service;
 use shoal_proto::route::{Route, RoutingSpec};
-use shoal_proto::time::Timestamp;
 
 use super::Store;
-use crate::store::change::Object;
 
 /// Finds the services with routes. Those whose removal was requested have none.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -76,27 +74,11 @@ impl Store {
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
-        let found = self.certificates.get(&CertificateId::of(host));
+        let found = self.find::<Certificate>(CertificateId::of(host));
         found.filter(|found| found.host == host)
     }
 
     pub fn certificates(&self) -> impl Iterator<Item = &Arc<Certificate>> {
-        self.certificates.values()
-    }
-
-    pub(super) fn put_certificate(&mut self, now: Timestamp, mut record: Certificate) {
-        let id = record.id();
-        record.meta = self.meta(now, self.certificates.get(&id).map(|old| &old.meta));
-        let after = Arc::new(record);
-        let before = self.certificates.insert(id, Arc::clone(&after));
-        self.record(before.map(Object::Certificate), Some(after.into()));
-    }
-
-    /// Returns whether the certificate existed.
-    pub(super) fn delete_certificate(&mut self, id: CertificateId) -> bool {
-        let before = self.certificates.remove(&id);
-        before
-            .map(|old| self.record(Some(old.into()), None))
-            .is_some()
+        self.all()
     }
 }

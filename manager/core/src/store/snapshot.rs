@@ -12,9 +12,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec::{self, DecodeError};
-use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, StackId, TaskId};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
-use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
+use shoal_proto::object::{
+    Attachment, Config, Meta, Network, NetworkAttachment, Node, RestartTrack, Secret, Task,
+    TaskStatus,
+};
 use shoal_proto::rollout::Move;
 use shoal_proto::sparse::{SerializeSparse, Sparse};
 use shoal_proto::sparse_fields;
@@ -22,6 +25,7 @@ use shoal_proto::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortCon
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use super::kinds::{Kind, ROWS};
 use super::log::ChangeLog;
 use super::{FormerHomes, Home, Store};
 use crate::store::change::{ApplyError, Object};
@@ -249,22 +253,20 @@ impl Store {
     /// Returns all objects except tasks, ordered so that each follows the objects that it refers
     /// to.
     pub(crate) fn small_objects(&self) -> Vec<Object> {
-        let mut objects: Vec<Object> = self.cluster.iter().cloned().map(Object::Cluster).collect();
-        objects.extend(self.networks.values().cloned().map(Object::Network));
-        objects.extend(self.nodes.values().cloned().map(Object::Node));
-        objects.extend(self.attachments.values().cloned().map(Object::Attachment));
-        objects.extend(self.secrets.values().cloned().map(Object::Secret));
-        objects.extend(self.configs.values().cloned().map(Object::Config));
-        objects.extend(self.services.values().cloned().map(Object::Service));
-        objects.extend(self.tags().cloned().map(Object::Tag));
-        objects.extend(self.kept_images().cloned().map(Object::KeptImage));
-        objects.extend(self.stacks().cloned().map(Object::Stack));
-        objects.extend(self.volumes().cloned().map(Object::Volume));
-        objects.extend(self.protections().cloned().map(Object::Protection));
-        objects.extend(self.certificates().cloned().map(Object::Certificate));
-        objects.extend(self.problem_records().cloned().map(Object::ProblemRecord));
-        objects.extend(self.receivers().cloned().map(Object::Receiver));
-        objects
+        let first = [
+            Network::ROW,
+            Node::ROW,
+            Attachment::ROW,
+            Secret::ROW,
+            Config::ROW,
+        ];
+        let rest = (0..ROWS).filter(|row| !first.contains(row));
+        let objects = first
+            .into_iter()
+            .chain(rest)
+            .flat_map(|row| self.tables[row].values());
+        let cluster = self.cluster.clone().map(Object::Cluster);
+        cluster.into_iter().chain(objects.cloned()).collect()
     }
 
     fn task_chunk(
@@ -466,8 +468,7 @@ impl Restore {
     fn shared_spec(&mut self, service: ServiceId, spec: &Arc<TaskSpec>) -> Arc<TaskSpec> {
         let known = self.specs.entry(service).or_insert_with(|| {
             self.store
-                .services
-                .get(&service)
+                .service(service)
                 .map(|service| Arc::clone(&service.spec.task))
                 .into_iter()
                 .collect()
@@ -493,76 +494,20 @@ impl Store {
     }
 
     /// Inserts an object unchanged, including its version and times.
-    fn restore_object(&mut self, object: Object) -> Result<(), ApplyError> {
-        self.track_membership(None, Some(&object));
-        self.volume_index.track(None, Some(&object));
-        self.track_digest(None, Some(&object));
-        match object {
-            Object::Cluster(cluster) => self.cluster = Some(cluster),
-            Object::Node(node) => {
-                self.index.node_changed(None, Some(&node))?;
-                self.nodes.insert(node.id, node);
-            }
-            Object::Service(mut service) => {
-                if let Some(previous) = &service.previous_spec
-                    && !Arc::ptr_eq(&previous.task, &service.spec.task)
-                    && previous.task == service.spec.task
-                {
-                    let mut shared = (**previous).clone();
-                    shared.task = Arc::clone(&service.spec.task);
-                    Arc::make_mut(&mut service).previous_spec = Some(Arc::new(shared));
-                }
-
-                self.index.service_changed(None, Some(&service))?;
-                self.services.insert(service.id, service);
-            }
-            Object::Task(task) => {
-                self.index.task_changed(None, Some(&task))?;
-                self.tasks.insert(task.id, task);
-            }
-            Object::Network(network) => {
-                self.index.network_changed(None, Some(&network))?;
-                self.networks.insert(network.id, network);
-            }
-            Object::Secret(secret) => {
-                self.index.secret_changed(None, Some(&secret))?;
-                self.secrets.insert(secret.id, secret);
-            }
-            Object::Config(config) => {
-                self.index.config_changed(None, Some(&config))?;
-                self.configs.insert(config.id, config);
-            }
-            Object::Stack(stack) => {
-                self.stacks.insert(stack.id(), stack);
-            }
-            Object::Volume(volume) => {
-                self.volumes.insert(volume.id, volume);
-            }
-            Object::Tag(tag) => {
-                self.tags.insert(ImageNameId::of(&tag.name), tag);
-            }
-            Object::Certificate(record) => {
-                self.certificates.insert(record.id(), record);
-            }
-            Object::ProblemRecord(record) => {
-                self.problems.insert(record.id(), record);
-            }
-            Object::Receiver(receiver) => {
-                self.receivers.insert(receiver.id(), receiver);
-            }
-            Object::Protection(record) => {
-                self.protections.insert(record.id(), record);
-            }
-            Object::KeptImage(kept) => {
-                self.kept_images
-                    .insert(ImageNameId::of(&kept.image.name), kept);
-            }
-            Object::Attachment(attachment) => {
-                self.index.attachment_changed(None, Some(&attachment))?;
-                self.attachments.insert(attachment.id, attachment);
-            }
+    fn restore_object(&mut self, mut object: Object) -> Result<(), ApplyError> {
+        if let Object::Service(service) = &mut object
+            && let Some(previous) = &service.previous_spec
+            && !Arc::ptr_eq(&previous.task, &service.spec.task)
+            && previous.task == service.spec.task
+        {
+            let mut shared = (**previous).clone();
+            shared.task = Arc::clone(&service.spec.task);
+            Arc::make_mut(service).previous_spec = Some(Arc::new(shared));
         }
 
+        self.index.changed(None, Some(&object))?;
+        self.track(None, Some(&object));
+        self.insert(object);
         Ok(())
     }
 }

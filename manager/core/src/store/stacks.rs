@@ -28,7 +28,7 @@ fn membership(object: &Object) -> Option<(StackId, ObjectKey)> {
 
 impl Store {
     pub fn stack(&self, id: StackId) -> Option<&Arc<Stack>> {
-        self.stacks.get(&id)
+        self.find(id)
     }
 
     /// Returns `None` for a stack that only `docker stack deploy` has deployed.
@@ -39,7 +39,7 @@ impl Store {
 
     /// All stacks, ordered by id.
     pub fn stacks(&self) -> impl ExactSizeIterator<Item = &Arc<Stack>> {
-        self.stacks.values()
+        self.all()
     }
 
     /// The services, networks, secrets and configs with the label of a stack, in this order. Includes those whose
@@ -74,8 +74,7 @@ impl Store {
     }
 
     pub(super) fn put_stack(&mut self, now: Timestamp, mut stack: Stack) {
-        let before = self.stack(stack.id()).cloned();
-        stack.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
+        let before = self.stack(stack.id());
 
         // A decoded entry has copies of all revisions, which the log of events would keep in memory.
         for revision in stack.history.iter_mut().chain([&mut stack.revision]) {
@@ -87,9 +86,7 @@ impl Store {
             }
         }
 
-        let after = Arc::new(stack);
-        self.stacks.insert(after.id(), Arc::clone(&after));
-        self.record(before.map(Object::Stack), Some(after.into()));
+        self.write(now, stack.into());
     }
 
     /// Returns whether the stack exists.
@@ -103,14 +100,5 @@ impl Store {
         stack.revision.has_worked |= patch.state == StackState::Deployed;
         self.put_stack(now, stack);
         true
-    }
-
-    /// Returns whether the stack existed.
-    pub(super) fn delete_stack(&mut self, id: StackId) -> bool {
-        self.former_homes.remove(&id);
-        let before = self.stacks.remove(&id);
-        before
-            .map(|old| self.record(Some(old.into()), None))
-            .is_some()
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use self::index::nodes_of;
 pub use self::ties::Ties;
 pub(crate) use self::ties::attracts;
 use super::Store;
-use crate::store::change::{ApplyError, Object};
+use crate::store::change::{ApplyError, ObjectKey};
 
 /// Returns the volume with another copy as its current one.
 pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
@@ -46,12 +46,12 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
 
 impl Store {
     pub fn volume(&self, id: VolumeId) -> Option<&Arc<Volume>> {
-        self.volumes.get(&id)
+        self.find(id)
     }
 
     /// All volumes, ordered by id.
     pub fn volumes(&self) -> impl ExactSizeIterator<Item = &Arc<Volume>> {
-        self.volumes.values()
+        self.all()
     }
 
     /// Returns whether a node reports its volumes, and gets their records.
@@ -109,14 +109,11 @@ impl Store {
         let uses = |user: &VolumeUser| user.slot != 0 && user.usage == Usage::Using;
         let used = before.as_ref().filter(|old| old.users.iter().any(uses));
         after.used_since = used.map_or(self.version, |old| old.used_since);
-        after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if self.node(after.node).is_some() {
             after.node_name = self.node_name(after.node).into();
         }
 
-        let after = Arc::new(after);
-        self.volumes.insert(after.id, Arc::clone(&after));
-        self.record(before.map(Object::Volume), Some(after.into()));
+        self.write(now, after.into());
     }
 
     /// Returns whether the entry of a volume is of no use, and no report would ever delete it.
@@ -139,12 +136,10 @@ impl Store {
             || volume.awaits_restore
     }
 
-    /// Returns whether the volume existed.
-    pub(super) fn delete_volume(&mut self, id: VolumeId) -> bool {
-        let before = self.volumes.remove(&id);
-        before
-            .map(|old| self.record(Some(old.into()), None))
-            .is_some()
+    fn delete_volume(&mut self, id: VolumeId) {
+        if let Some(before) = self.remove(ObjectKey::Volume(id)) {
+            self.record(Some(before), None);
+        }
     }
 
     /// Passes the volumes of a removed node on, if its machine has joined again.

@@ -43,17 +43,7 @@ fn is_visible(object: &Object) -> bool {
         Object::Node(_) | Object::Secret(_) | Object::Config(_) => true,
         Object::Service(service) => !service.pending_delete,
         Object::Network(network) => !network.pending_delete,
-        Object::Task(_)
-        | Object::Cluster(_)
-        | Object::Attachment(_)
-        | Object::Tag(_)
-        | Object::KeptImage(_)
-        | Object::Protection(_)
-        | Object::ProblemRecord(_)
-        | Object::Receiver(_)
-        | Object::Certificate(_)
-        | Object::Volume(_)
-        | Object::Stack(_) => false,
+        _ => false,
     }
 }
 

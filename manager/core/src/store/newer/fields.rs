@@ -60,21 +60,14 @@ impl Restrict for Change {
 impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
-            // Requests for these objects are refused below their level.
-            Self::Tag(_)
-            | Self::KeptImage(_)
-            | Self::Volume(_)
-            | Self::Protection(_)
-            | Self::ProblemRecord(_)
-            | Self::Receiver(_)
-            | Self::Certificate(_) => {}
             Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
             Self::Network(network) => network.restrict(level),
             Self::Task(task) => task.restrict(level),
-            Self::Secret(_) | Self::Config(_) | Self::Attachment(_) => {}
+            // The other kinds have gained no field, and requests for a newer kind are refused below its level.
+            _ => {}
         }
     }
 }

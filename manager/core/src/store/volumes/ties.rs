@@ -3,6 +3,9 @@
 //! ## Design notes
 //! A slot keeps its own volumes, whatever namesakes exist. Only a slot without one looks at the namesakes, and there
 //! the use by services counts for more than the report of a node. So no node attracts a task whose data lies elsewhere.
+//!
+//! These rules are part of the store, because `apply` asks them whether a placed task has left data behind
+//! (`note_departure`). All managers have to answer alike.
 
 use std::sync::Arc;
 

@@ -14,6 +14,7 @@ use shoal_proto::volume::{Origin, Storage};
 use super::ties::names_plugin;
 use crate::store::Store;
 use crate::store::homes::has_run;
+use crate::store::kinds::Kind;
 
 /// Number of users from which a volume drops those of removed services, and takes no further slots of a job.
 const MANY_USERS: usize = 64;
@@ -87,7 +88,7 @@ impl Store {
         after: &mut Task,
     ) {
         let has_volumes = after.spec.container.named_volumes().next().is_some();
-        if !has_volumes && self.volumes.is_empty() || !self.allows(Feature::Volumes) {
+        if !has_volumes && self.tables[Volume::ROW].is_empty() || !self.allows(Feature::Volumes) {
             return;
         }
 
