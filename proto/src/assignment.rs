@@ -56,6 +56,7 @@ pub enum EndpointOwner {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum AssignmentItem {
     /// A secret with its contents.
     Secret(Arc<Secret>),

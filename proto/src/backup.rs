@@ -207,7 +207,7 @@ pub struct Target {
 
 /// The runs for one service, or for the cluster's state. It outlasts its service, which may be deployed again.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Protection {
     pub meta: Meta,
     /// Empty for the cluster itself.

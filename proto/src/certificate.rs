@@ -60,7 +60,7 @@ pub struct Account {
 /// The certificate of one host, and the state of its next order. It outlives its routes, because authorities
 /// issue only a few for the same name in a week.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Certificate {
     pub meta: Meta,
     pub host: String,

@@ -12,6 +12,8 @@
 //! Shared specs and integer ids save memory: a million tasks must not carry a million copies of a
 //! spec.
 
+mod shared;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,6 +29,7 @@ pub struct DecodeError {
 
 /// Encodes a domain object. This cannot fail: the derived serialisation of these types has no error
 /// case, and the output is in memory.
+#[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     #[expect(
         clippy::expect_used,
@@ -35,6 +38,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("derived serialisation into memory")
 }
 
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes).map_err(|source| DecodeError {
         type_name: std::any::type_name::<T>(),

@@ -29,6 +29,7 @@ use crate::volume::VolumeReport;
 /// A request to change the cluster. `version` is the version of the object on which the change is
 /// based.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum ControlRequest {
     CreateService(Box<ServiceSpec>),
     /// Creates a service that has run in another cluster. A job begins no run. Needs `Feature::EndedTasks`.
@@ -318,6 +319,7 @@ pub enum Report {
 
 /// The response to a successful request, with the object after the change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum ControlResponse {
     /// The request was executed, and there is no object to return.
     Done,

@@ -47,7 +47,7 @@ pub struct ImageDescriptor {
 
 /// The image that a tag meant when the cluster last resolved it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Tag {
     pub meta: Meta,
     /// Full name, with registry and tag.
@@ -86,7 +86,7 @@ pub struct OwnImage {
 
 /// An image of which several nodes keep a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct KeptImage {
     pub meta: Meta,
     pub image: OwnImage,

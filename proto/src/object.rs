@@ -35,7 +35,7 @@ pub struct Meta {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Secret {
     pub id: SecretId,
     pub meta: Meta,
@@ -43,7 +43,7 @@ pub struct Secret {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Config {
     pub id: ConfigId,
     pub meta: Meta,

@@ -134,7 +134,7 @@ impl Problem {
 
 /// The facts about a problem that no other object has.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct ProblemRecord {
     pub meta: Meta,
     /// The problem at its start, or at its message.

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 use crate::time::Timestamp;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Receiver {
     pub meta: Meta,
     pub name: String,

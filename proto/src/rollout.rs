@@ -160,7 +160,7 @@ pub struct Revision {
 
 /// A spec that a service has had before.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct FormerSpec {
     pub revision: Revision,
     pub spec: ServiceSpec,

@@ -102,6 +102,14 @@ sparse_fields! {
     registry_auth, host
 }
 
+impl AssignmentSet {
+    /// Not generic, so that the sparse encoder of specs is compiled only in this crate.
+    #[inline(never)]
+    pub fn encode_sparse(&self) -> Vec<u8> {
+        crate::codec::encode(&Sparse(self))
+    }
+}
+
 impl SerializeSparse for AssignmentItem {
     fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
@@ -149,7 +157,7 @@ mod tests {
             ],
             ..AssignmentSet::default()
         };
-        let sparse = encode(&Sparse(&set));
+        let sparse = set.encode_sparse();
         assert_eq!(
             encode(&decode::<AssignmentSet>(&sparse).unwrap()),
             encode(&set)

@@ -19,7 +19,7 @@ pub const VERSION_OF_LABEL: &str = "shoal.stack.version-of";
 pub const REPEATED_LABEL: &str = "io.shoal.repeated-labels";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Stack {
     pub meta: Meta,
     pub name: String,
@@ -92,7 +92,7 @@ pub enum StackState {
 
 /// The contents of a revision. All names are those in the cluster, such as `shop_web`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct StackSpec {
     pub services: BTreeMap<String, StackService>,
     /// Services of the stack that the file lacked, as they were then. Only a rollback deploys them.

@@ -92,7 +92,7 @@ pub struct Transfer {
 
 /// All named volumes of the driver `local` on a node, with its hidden copies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct VolumeReport {
     /// Version of the store whose records the node had acted on before it looked at its disk.
     pub seen_version: u64,

@@ -16,7 +16,7 @@ use crate::time::Timestamp;
 
 /// The cluster itself. Exactly one exists after the first manager was created.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Cluster {
     /// Id of the cluster, which is the organisation in every certificate.
     pub id: ClusterId,

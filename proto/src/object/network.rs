@@ -13,7 +13,7 @@ use crate::spec::NetworkSpec;
 use crate::subnets::{Subnet, Subnets};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Network {
     pub id: NetworkId,
     pub meta: Meta,
@@ -82,7 +82,7 @@ pub struct NetworkAllocation {
 /// The connection of a plain container, which is not a task, to an attachable network. The node of
 /// the container requests and releases the connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Attachment {
     pub id: AttachmentId,
     pub meta: Meta,

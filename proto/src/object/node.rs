@@ -42,7 +42,7 @@ impl NodeState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct NodeStatus {
     pub state: NodeState,
     /// Reason for the state, as text for users.
@@ -80,7 +80,7 @@ impl NodeStatus {
 
 /// The description that a node sends of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: Platform,
@@ -146,7 +146,7 @@ pub struct ManagerMember {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Node {
     /// Id of the node, which is the common name in its certificate.
     pub id: NodeId,

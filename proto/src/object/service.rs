@@ -22,7 +22,7 @@ pub struct VirtualIp {
 
 /// The allocated endpoint of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Endpoint {
     /// Published ports, with the numbers that the allocator selected.
     pub ports: Vec<PortConfig>,
@@ -69,7 +69,7 @@ impl UpdateState {
 
 /// Progress of an update, with everything that a new leader needs to continue it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct UpdateStatus {
     pub state: UpdateState,
     pub started_at: Timestamp,
@@ -102,7 +102,7 @@ pub struct UpdateStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,

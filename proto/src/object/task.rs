@@ -40,7 +40,7 @@ pub struct ContainerStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct TaskStatus {
     pub state: TaskState,
     /// Time when the agent or a manager set the status.
@@ -94,7 +94,7 @@ pub struct RestartTrack {
 
 /// One instance of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Task {
     pub id: TaskId,
     pub meta: Meta,

@@ -11,7 +11,7 @@ use crate::volume::{Mark, NeededImage, Origin, Storage};
 
 /// A node has at most one volume of each name. Namesakes on other nodes are other volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Volume {
     pub id: VolumeId,
     pub meta: Meta,

@@ -15,7 +15,7 @@ pub enum Enforcement {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct ImagePolicy {
     pub enforcement: Enforcement,
     /// Allowed registries as `HOST[:PORT][/PATH]`, and [`Self::LOCAL`]. An empty list allows all.

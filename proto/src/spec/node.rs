@@ -52,7 +52,7 @@ impl Availability {
 pub const LOGIN_LABEL: &str = "shoal.login";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct NodeSpec {
     /// Optional name that the operator selected; independent of the host name.
     pub name: String,

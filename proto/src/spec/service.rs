@@ -19,7 +19,7 @@ use crate::platform::go_architecture;
 use crate::route::Route;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct ServiceSpec {
     /// Unique name, which must be a valid DNS label.
     pub name: String,
@@ -118,7 +118,7 @@ impl Default for ServiceMode {
 /// Spec of a task. Every change of the spec replaces the task, unless only the placement changes
 /// and the task's node satisfies the new placement.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct TaskSpec {
     pub container: ContainerSpec,
     pub resources: Resources,

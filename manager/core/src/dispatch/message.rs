@@ -13,7 +13,6 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
 use shoal_proto::object::Task;
 use shoal_proto::packed::{self, Part};
-use shoal_proto::sparse::Sparse;
 use shoal_proto::wire::PackedAssignments;
 
 /// A part of messages that is equal for several nodes.
@@ -137,7 +136,7 @@ impl Message {
 
     fn with_parts(&self, form: impl Fn(&Shared) -> Part) -> PackedAssignments {
         PackedAssignments {
-            own: codec::encode(&Sparse(&self.with_tasks())).into(),
+            own: self.with_tasks().encode_sparse().into(),
             parts: self.shared.iter().map(|part| form(part)).collect(),
         }
     }

@@ -44,6 +44,7 @@ pub enum Expect {
 
 /// One change of the store. A batch of changes is applied completely or not at all.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Change {
     /// Creates or replaces an object. The store sets the object's `meta`.
     Put { object: Object, expect: Expect },
@@ -74,6 +75,8 @@ pub enum Change {
         version: u64,
     },
 }
+
+shoal_proto::shared_codec!(Change);
 
 impl Change {
     /// Returns a change that creates an object. The store refuses the change if the object exists.
