@@ -17,6 +17,9 @@ mod shared;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// Room for the status of a task. An empty buffer would grow six times for each.
+const FIRST_BYTES: usize = 256;
+
 /// The bytes do not encode the expected type.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed {type_name} of {length} bytes")]
@@ -31,11 +34,13 @@ pub struct DecodeError {
 /// case, and the output is in memory.
 #[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FIRST_BYTES);
     #[expect(
         clippy::expect_used,
         reason = "derived serialisation into a Vec cannot fail"
     )]
-    rmp_serde::to_vec_named(value).expect("derived serialisation into memory")
+    rmp_serde::encode::write_named(&mut bytes, value).expect("derived serialisation into memory");
+    bytes
 }
 
 #[inline(never)]
