@@ -59,3 +59,61 @@ impl Store {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::backup::Protection;
+    use shoal_proto::certificate::Certificate;
+    use shoal_proto::image::{KeptImage, Tag};
+    use shoal_proto::object::{Cluster, Config, Network, Node, Secret, Service};
+    use shoal_proto::problem::ProblemRecord;
+    use shoal_proto::receiver::Receiver;
+    use shoal_proto::stack::Stack;
+    use shoal_proto::time::Timestamp;
+
+    use super::*;
+    use crate::store::change::Change;
+    use crate::store::check_indexes;
+
+    /// Several kinds share the bits of their ids here.
+    #[test]
+    fn each_kind_is_written_snapshotted_in_order_and_deleted() {
+        let in_snapshot: [Object; 13] = [
+            Cluster::default().into(),
+            Network::default().into(),
+            Node::default().into(),
+            Secret::default().into(),
+            Config::default().into(),
+            Service::default().into(),
+            Tag::default().into(),
+            KeptImage::default().into(),
+            Stack::default().into(),
+            Protection::default().into(),
+            Certificate::default().into(),
+            ProblemRecord::default().into(),
+            Receiver::default().into(),
+        ];
+        let keys = in_snapshot.each_ref().map(Object::key);
+        let puts = Vec::from_iter(in_snapshot.into_iter().rev().map(Change::put));
+        let mut store = Store::new();
+        store.apply(1, Timestamp(10), &puts).unwrap();
+        store.apply(2, Timestamp(20), &puts).unwrap();
+
+        check_indexes(&store);
+        assert!(store.small_objects().iter().map(Object::key).eq(keys));
+        for key in keys {
+            let meta = *store.get(key).unwrap().meta();
+            assert_eq!(
+                (meta.version, meta.created_at.0, meta.updated_at.0),
+                (2, 10, 20),
+                "{key}"
+            );
+        }
+
+        let deletes = Vec::from_iter(keys[1..].iter().copied().map(Change::delete));
+        assert_eq!(store.apply(3, Timestamp(30), &deletes).unwrap().skipped, 0);
+        assert_eq!(store.apply(4, Timestamp(40), &deletes).unwrap().changed, 0);
+        assert_eq!(store.small_objects().len(), 1);
+        check_indexes(&store);
+    }
+}
