@@ -4,6 +4,6 @@ pub mod autolock;
 pub mod images;
 pub(crate) mod lifted;
 pub mod lost_nodes;
-pub mod privileges;
+pub(crate) mod privileges;
 pub mod recovery;
 pub mod tags;

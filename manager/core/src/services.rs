@@ -1,7 +1,7 @@
 //! Turns services into tasks: checks of specs, revisions, orchestration, updates, jobs and stacks.
 
 pub mod decisions;
-pub mod job;
+pub(crate) mod job;
 pub(crate) mod orchestrator;
 pub mod revision;
 pub(crate) mod rollout;

@@ -55,16 +55,15 @@ use shoal_proto::id::{
 use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::Protocol;
 
-pub use address::AddressSpace;
 pub use apply::Applied;
 pub use backups::no_target;
 pub use homes::Home;
 pub(crate) use homes::shares_volume;
-pub use index::{NodeUsage, PlacementCount};
+pub use index::NodeUsage;
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
-pub use stacks::stack_name;
+pub(crate) use stacks::stack_name;
 pub use volumes::Ties;
 pub(crate) use volumes::{attracts, handed_over, nodes_of};
 
@@ -72,8 +71,9 @@ pub(crate) use volumes::{attracts, handed_over, nodes_of};
 pub(crate) use tests::check_indexes;
 
 use self::change::{Object, ObjectKey};
+use address::AddressSpace;
 use former_homes::FormerHomes;
-use index::Index;
+use index::{Index, PlacementCount};
 use log::ChangeLog;
 use table::Table;
 use volumes::VolumeIndex;
@@ -422,7 +422,7 @@ impl Store {
     }
 
     /// Addresses in use on a network; `None` if the network has no subnet.
-    pub fn addresses(&self, id: NetworkId) -> Option<&AddressSpace> {
+    pub(crate) fn addresses(&self, id: NetworkId) -> Option<&AddressSpace> {
         self.index.spaces.get(&id)
     }
 
@@ -441,7 +441,10 @@ impl Store {
 
     /// Number of running and failed tasks of a service on each node. Nodes without such tasks are
     /// left out.
-    pub fn placement_of(&self, id: ServiceId) -> impl Iterator<Item = (NodeId, &PlacementCount)> {
+    pub(crate) fn placement_of(
+        &self,
+        id: ServiceId,
+    ) -> impl Iterator<Item = (NodeId, &PlacementCount)> {
         let range = (id, NodeId::from_bits(0))..=(id, NodeId::from_bits(u128::MAX));
         self.index
             .placement

@@ -15,10 +15,9 @@ mod wait;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{OtherCopy, Volume};
 
-pub(crate) use self::record::record;
-pub use self::record::records;
-pub(crate) use self::state::explain_left;
-pub use self::state::{State, left_by, services, state};
+pub(crate) use self::record::{record, records};
+pub use self::state::{State, services, state};
+pub(crate) use self::state::{explain_left, left_by};
 pub use self::wait::{Reason, Wait, wait_of};
 pub(crate) use self::wait::{awaited_restore, wait_for};
 use crate::store::{Store, handed_over};

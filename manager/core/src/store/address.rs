@@ -6,7 +6,7 @@ use imbl::OrdMap;
 
 /// The addresses of a network that are in use or reserved.
 #[derive(Debug, Clone, Default)]
-pub struct AddressSpace {
+pub(crate) struct AddressSpace {
     /// Bitmaps of 64 addresses each. If a bitmap is missing, all its addresses are free.
     words: OrdMap<u32, u64>,
     used: u32,
@@ -23,7 +23,7 @@ impl PartialEq for AddressSpace {
 }
 
 impl AddressSpace {
-    pub fn contains(&self, addr: Ipv4Addr) -> bool {
+    pub(crate) fn contains(&self, addr: Ipv4Addr) -> bool {
         let bits = u32::from(addr);
         self.words
             .get(&(bits >> 6))
@@ -31,7 +31,7 @@ impl AddressSpace {
     }
 
     /// Number of addresses in use or reserved.
-    pub const fn used(&self) -> u32 {
+    pub(crate) const fn used(&self) -> u32 {
         self.used
     }
 

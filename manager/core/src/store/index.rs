@@ -20,8 +20,8 @@ use super::relation::Relation;
 use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
 use crate::store::change::{ApplyError, Object};
-pub use usage::{NodeUsage, PlacementCount};
-pub(crate) use usage::{host_ports, ingress_ports};
+pub use usage::NodeUsage;
+pub(crate) use usage::{PlacementCount, host_ports, ingress_ports};
 
 type Names<Id> = OrdMap<Arc<str>, Id>;
 

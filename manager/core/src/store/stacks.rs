@@ -11,7 +11,7 @@ use super::Store;
 use crate::store::change::{Object, ObjectKey, StackPatch};
 
 /// Returns the name of the stack whose member `object` is.
-pub fn stack_name(object: &Object) -> Option<&str> {
+pub(crate) fn stack_name(object: &Object) -> Option<&str> {
     let labels = match object {
         Object::Service(service) => &service.spec.labels,
         Object::Network(network) => &network.spec.labels,

@@ -7,7 +7,7 @@ use shoal_proto::volume::{Duty, Origin, Transfer, VolumeRecord};
 use super::wait::last_resort;
 use crate::store::Store;
 
-pub fn records(store: &Store, node: NodeId) -> impl Iterator<Item = VolumeRecord> {
+pub(crate) fn records(store: &Store, node: NodeId) -> impl Iterator<Item = VolumeRecord> {
     store
         .volumes_involving(node)
         .filter_map(move |volume| record(store, volume, node))

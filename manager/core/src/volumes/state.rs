@@ -104,7 +104,7 @@ pub fn services<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Service>> 
 }
 
 /// Returns the volumes that a service has left behind, and that no user has settled.
-pub fn left_by<'a>(store: &'a Store, service: &Service) -> Vec<&'a Arc<Volume>> {
+pub(crate) fn left_by<'a>(store: &'a Store, service: &Service) -> Vec<&'a Arc<Volume>> {
     let name = service.spec.name.as_str();
     let is_left = |volume: &&Arc<Volume>| {
         volume

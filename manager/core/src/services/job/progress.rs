@@ -13,7 +13,7 @@ use crate::slot::Eligible;
 use crate::store::Store;
 
 #[derive(Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub completed: u64,
     pub failed: u64,
     /// Slots whose task waits, runs or stops.
@@ -30,7 +30,7 @@ pub struct Progress {
 
 impl Progress {
     /// Counts the slots of the latest run, and the late nodes of earlier ones.
-    pub fn of(store: &Store, service: &Service) -> Self {
+    pub(crate) fn of(store: &Store, service: &Service) -> Self {
         let mut progress = Self::of_latest(store, service);
         progress.add_late_runs(store, service);
         progress
@@ -107,7 +107,7 @@ impl Progress {
     }
 
     /// Returns the number of slots that were counted.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.completed + self.failed + self.active + self.open.len() as u64
     }
 

@@ -82,7 +82,7 @@ pub(crate) fn ingress_ports(ports: &[PortConfig]) -> impl Iterator<Item = (Proto
 
 /// Number of tasks of one service on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct PlacementCount {
+pub(crate) struct PlacementCount {
     /// Number of tasks that are assigned to the node, have not terminated, and should run.
     pub active: u32,
     /// Failed tasks that are still stored: time of the failure, spec version and task.
