@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use ipnet::Ipv4Net;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
@@ -353,26 +354,27 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     let _ = inner.dispatcher.reports.set(report_senders);
     let raft = Arc::clone(&inner.raft);
     let stop = inner.stop.clone();
-    tasks.spawn(async move { raft.run(stop).await });
+    // For each type of future, the compiler would copy the code of the runtime's tasks. Boxes share one copy.
+    tasks.spawn(async move { raft.run(stop).await }.boxed());
     let raft = Arc::clone(&inner.raft);
     let stop = inner.stop.clone();
-    tasks.spawn(async move { raft.run_elections(stop).await });
-    tasks.spawn(Arc::clone(inner).run_leadership());
-    tasks.spawn(hub::run(Arc::clone(inner), hub_queue));
+    tasks.spawn(async move { raft.run_elections(stop).await }.boxed());
+    tasks.spawn(Arc::clone(inner).run_leadership().boxed());
+    tasks.spawn(hub::run(Arc::clone(inner), hub_queue).boxed());
     for queue in report_queues {
-        tasks.spawn(reporter::run(Arc::clone(inner), queue));
+        tasks.spawn(reporter::run(Arc::clone(inner), queue).boxed());
     }
-    tasks.spawn(Arc::clone(inner).run_confirmations());
-    tasks.spawn(Arc::clone(inner).run_announcements());
-    tasks.spawn(Arc::clone(inner).run_comparisons());
-    tasks.spawn(Arc::clone(inner).run_copies());
-    tasks.spawn(Arc::clone(inner).run_own_certificate());
-    tasks.spawn(Arc::clone(inner).run_autolock());
-    tasks.spawn(crate::memory::run(Arc::clone(inner)));
-    tasks.spawn(sweep::run(Arc::clone(inner)));
-    tasks.spawn(fence::run(Arc::clone(inner)));
-    tasks.spawn(dropped::run(Arc::clone(inner)));
-    tasks.spawn(serve(Arc::clone(inner), listener));
+    tasks.spawn(Arc::clone(inner).run_confirmations().boxed());
+    tasks.spawn(Arc::clone(inner).run_announcements().boxed());
+    tasks.spawn(Arc::clone(inner).run_comparisons().boxed());
+    tasks.spawn(Arc::clone(inner).run_copies().boxed());
+    tasks.spawn(Arc::clone(inner).run_own_certificate().boxed());
+    tasks.spawn(Arc::clone(inner).run_autolock().boxed());
+    tasks.spawn(crate::memory::run(Arc::clone(inner)).boxed());
+    tasks.spawn(sweep::run(Arc::clone(inner)).boxed());
+    tasks.spawn(fence::run(Arc::clone(inner)).boxed());
+    tasks.spawn(dropped::run(Arc::clone(inner)).boxed());
+    tasks.spawn(serve(Arc::clone(inner), listener).boxed());
     tasks
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft::rt::{AsyncRuntime, Instant, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
@@ -135,10 +136,11 @@ impl AsyncRuntime for CoreRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match STRETCH.try_with(Arc::clone) {
-            Ok(stretch) => TokioRuntime::spawn(STRETCH.scope(stretch, future)),
-            Err(_) => TokioRuntime::spawn(future),
-        }
+        // The boxes share the code of the runtime's tasks.
+        TokioRuntime::spawn(match STRETCH.try_with(Arc::clone) {
+            Ok(stretch) => STRETCH.scope(stretch, future).boxed(),
+            Err(_) => future.boxed(),
+        })
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -4,11 +4,12 @@
 //! calls [`simulate`] once, and [`run`] then does the work at once. Simulated devices tell by [`spend`] how long
 //! an access takes.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 
 static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
 
@@ -53,17 +54,23 @@ pub async fn settle() {
 pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
+    let result = start(Box::new(|| Box::new(work()))).await?;
+    #[expect(clippy::expect_used, reason = "the work has put a `T` into the box")]
+    Ok(*result.downcast().expect("the result of the work"))
+}
+
+/// Not generic, because the compiler would copy the code of the runtime's tasks three times for each caller.
+fn start(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
     if !is_simulated() {
-        return tokio::task::spawn_blocking(work).await;
+        return tokio::task::spawn_blocking(work);
     }
 
     // As on a thread, the work goes on without its caller, and a panic becomes an error.
-    let working = tokio::spawn(async move {
+    tokio::spawn(async move {
         let result = work();
         settle().await;
         result
-    });
-    working.await
+    })
 }
 
 #[cfg(test)]
