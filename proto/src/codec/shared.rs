@@ -31,12 +31,10 @@ macro_rules! shared_codec {
             }
         }
 
-        // Only used functions are compiled. The elements of a list have a second encoder.
+        // A generic function is compiled only if something names it. The elements of a list have a second encoder.
         const _: () = {
-            #[used]
-            static ENCODE: fn(&Vec<$name>) -> Vec<u8> = $crate::codec::encode;
-            #[used]
-            static DECODE: fn(&[u8]) -> Result<$name, $crate::codec::DecodeError> = $crate::codec::decode;
+            static _ENCODE: fn(&Vec<$name>) -> Vec<u8> = $crate::codec::encode;
+            static _DECODE: fn(&[u8]) -> Result<$name, $crate::codec::DecodeError> = $crate::codec::decode;
         };
     )*};
 }
