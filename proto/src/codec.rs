@@ -12,8 +12,13 @@
 //! Shared specs and integer ids save memory: a million tasks must not carry a million copies of a
 //! spec.
 
+mod shared;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+/// Room for the status of a task. An empty buffer would grow six times for each.
+const FIRST_BYTES: usize = 256;
 
 /// The bytes do not encode the expected type.
 #[derive(Debug, thiserror::Error)]
@@ -27,14 +32,18 @@ pub struct DecodeError {
 
 /// Encodes a domain object. This cannot fail: the derived serialisation of these types has no error
 /// case, and the output is in memory.
+#[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FIRST_BYTES);
     #[expect(
         clippy::expect_used,
         reason = "derived serialisation into a Vec cannot fail"
     )]
-    rmp_serde::to_vec_named(value).expect("derived serialisation into memory")
+    rmp_serde::encode::write_named(&mut bytes, value).expect("derived serialisation into memory");
+    bytes
 }
 
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes).map_err(|source| DecodeError {
         type_name: std::any::type_name::<T>(),
