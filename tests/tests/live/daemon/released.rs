@@ -134,6 +134,24 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_manager_of_the_second_release_keeps_its_objects() -> anyhow::Result<()> {
+    let host = Host::new("second")?;
+    unpack(&host, "57f86ad/manager")?;
+
+    let daemon = host.start("a", &[])?;
+    for (line, expected) in [
+        ("info", &format!("Level: {LEVEL}")[..]),
+        ("network inspect overlay-57f86ad", "bt9z90bummtn"),
+        ("secret inspect secret-57f86ad", "axtkzs94v5nm"),
+        ("service inspect web -f {{.Spec.Labels.tier}}", "web"),
+        ("node inspect self -f {{.Spec.Labels.n}}", "25"),
+    ] {
+        shows(&daemon, line, expected)?;
+    }
+    finish(daemon, &host)
+}
+
+#[test]
 fn a_manager_of_the_third_release_keeps_its_journal_and_its_settings() -> anyhow::Result<()> {
     let host = Host::new("third")?;
     unpack(&host, "a0e6682/manager-with-journal")?;
