@@ -11,7 +11,7 @@ use shoal_kit::reason;
 use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::packed;
+use shoal_proto::old::packed;
 use shoal_proto::parts::{self, Parts};
 use shoal_proto::sparse::Sparse;
 use shoal_proto::wire;
@@ -70,7 +70,7 @@ pub(crate) enum SessionError {
     #[error("cannot decode a message of the manager")]
     Malformed(#[from] codec::DecodeError),
     #[error("cannot read the assignments of the manager")]
-    Unpacking(#[from] packed::UnpackError),
+    Unpacking(#[from] shoal_proto::compact::UnpackError),
     #[error(transparent)]
     Behind(Unusable),
 }

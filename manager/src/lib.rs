@@ -32,6 +32,7 @@ mod manager;
 mod member_file;
 mod membership;
 mod memory;
+mod old;
 mod peer_service;
 mod peers;
 pub mod raft;

@@ -2,8 +2,7 @@
 //!
 //! ## Design notes
 //! - The manager on which the tag was given last decides, so the answer is the same through every manager.
-//! - The result is stored. If the newest tag is pruned later, the older ones do not bring an old image back. Below
-//!   level 3, the other managers retire their tags instead.
+//! - The result is stored. If the newest tag is pruned later, the older ones do not bring an old image back.
 //! - Workers are not asked. A worker could otherwise have its own image run on all nodes, with the secrets of
 //!   the service.
 
@@ -19,7 +18,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::image::{DigestSource, ImageDescriptor, ImagePlatform};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::wire::{RetireTagRequest, TagOrigin, TagRequest, TaggedImage};
+use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;
 
 use crate::handle::ManagerHandle;
@@ -27,7 +26,7 @@ use crate::inner::Inner;
 use crate::peers::{Lane, PeerClient};
 
 /// Time limit for the answer of another manager.
-const ANSWER: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER: Duration = Duration::from_secs(2);
 
 /// Knows the images of a node. The node on which a manager runs implements this.
 pub trait LocalTags: Send + Sync {
@@ -74,42 +73,6 @@ impl Inner {
             Some(tags) => tags.describe(tag).await,
             None => Err(Failure::not_found(format!("No such image: {tag}"))),
         }
-    }
-
-    pub(crate) async fn retire_tag_here(&self, request: &RetireTagRequest) {
-        let age = Duration::from_millis(request.age_millis);
-        if let Some(tags) = &self.options.tags
-            && let Err(failure) = tags.retire(&request.tag, age).await
-        {
-            tracing::warn!(tag = request.tag, %failure, "cannot note that a tag is outdated");
-        }
-    }
-
-    /// Retires a tag on all managers but the one where it was given last.
-    async fn retire_older(&self, tag: &str, search: &TagSearch) {
-        let answers = search.answers.iter();
-        let ages = answers.filter_map(|(node, origin)| Some((*node, (*origin)?.age_millis?)));
-        let winner = search.latest().map(|latest| latest.node);
-        let (newest, older): (Vec<_>, Vec<_>) = ages.partition(|(node, _)| Some(*node) == winner);
-        let Some(&(_, age_millis)) = newest.first() else {
-            return;
-        };
-
-        let nodes = Vec::from_iter(older.into_iter().map(|(node, _)| node));
-        let request = RetireTagRequest {
-            tag: tag.to_owned(),
-            age_millis,
-        };
-        if nodes.contains(&self.node_id()) {
-            self.retire_tag_here(&request).await;
-        }
-        let others = self.other_managers().into_iter();
-        let clients = others.filter_map(|(node, client)| client.filter(|_| nodes.contains(&node)));
-        let calls = clients.map(|mut client| {
-            let request = request.clone();
-            async move { tokio::time::timeout(ANSWER, client.retire_tag(request)).await }
-        });
-        join_all(calls).await;
     }
 
     /// Returns a client for each other manager, if one can be made.

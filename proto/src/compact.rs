@@ -12,6 +12,7 @@
 //! All nodes on a network get the same parts in the same order, so they share one dictionary and the bytes of each part.
 //! A part says how many entries the dictionary keeps. The manager can therefore begin a new one at any time.
 
+pub(crate) mod columns;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -19,13 +20,14 @@ mod write;
 
 use std::net::IpAddr;
 
+pub use columns::{Part, UnpackError};
 pub use read::Reader;
 pub use write::Dictionary;
 
 use crate::id::{NodeId, ServiceId};
 
 /// The short id of the container is that which follows from the task's id. The other flags are those of
-/// [`packed`](crate::packed).
+/// [`columns`].
 const USUAL_CONTAINER: u8 = 32;
 /// The row is that of a node on the routing mesh.
 const OF_NODE: u8 = 64;

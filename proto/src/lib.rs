@@ -28,7 +28,7 @@ pub mod image;
 pub mod job;
 pub mod level;
 pub mod object;
-pub mod packed;
+pub mod old;
 pub mod parts;
 pub mod platform;
 pub mod problem;

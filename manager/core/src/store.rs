@@ -23,13 +23,12 @@ mod counts;
 mod difference;
 mod digest;
 pub(crate) mod draft;
-mod former_homes;
-mod homes;
 mod images;
 mod index;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
+pub mod old;
 pub mod plan;
 mod problems;
 mod routes;
@@ -65,23 +64,22 @@ use shoal_proto::stack::Stack;
 pub use address::AddressSpace;
 pub use apply::Applied;
 pub use backups::no_target;
-pub use homes::Home;
-pub(crate) use homes::shares_volume;
 pub use index::{NodeUsage, PlacementCount};
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
+pub use old::homes::Home;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
 pub use stacks::stack_name;
 pub use volumes::Ties;
-pub(crate) use volumes::{attracts, handed_over, nodes_of};
+pub(crate) use volumes::{attracts, handed_over, nodes_of, shares_volume};
 
 #[cfg(test)]
 pub(crate) use tests::check_indexes;
 
 use self::change::{Object, ObjectKey};
-use former_homes::FormerHomes;
 use index::Index;
 use log::ChangeLog;
+use old::former_homes::FormerHomes;
 use volumes::VolumeIndex;
 
 /// Range of published ports that the allocator assigns automatically, as in Swarm.

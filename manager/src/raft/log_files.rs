@@ -11,13 +11,11 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_proto::flaw::Flaw;
 
 use crate::raft::database::{Disk, io_error};
-use crate::raft::journal;
+use crate::raft::old::journal::EPOCH;
 use crate::raft::pace::DiskDelays;
 
 const ENTRIES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("entries");
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
-/// Key of the journal's epoch. A database without it is complete, whatever file lies beside it.
-const EPOCH: &str = "journal";
 
 /// Records to store; also the payload of a frame in the journal.
 #[derive(Clone, Message)]
@@ -35,7 +33,7 @@ pub(super) struct Edits {
     deleted: Vec<RangeInclusive<u64>>,
     pub(super) records: Records,
     /// Whether the records complete the database, so that it needs no journal any more.
-    ends_journal: bool,
+    pub(super) ends_journal: bool,
 }
 
 impl Edits {
@@ -72,30 +70,6 @@ impl LogFiles {
         files.write(&Edits::default())?;
         files.absorb_journal(&path.with_file_name("journal"), on_damage)?;
         Ok(files)
-    }
-
-    /// Moves the writes that release 0.3 has left in its journal to the database. After a return, that release
-    /// finds no epoch, and starts a new journal.
-    fn absorb_journal(&self, path: &Path, on_damage: OnDamage) -> io::Result<()> {
-        if let Some(epoch) = self.meta(EPOCH)? {
-            let epoch = epoch.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
-            let mut edits = Edits::default();
-            let read = journal::read(path, u64::from_le_bytes(epoch), |payload| {
-                Ok(edits.records.merge(payload)?)
-            });
-            if let Err(error) = read {
-                return match (on_damage, error.kind()) {
-                    (OnDamage::Salvage, io::ErrorKind::InvalidData) => self.write(&edits),
-                    _ => Err(error),
-                };
-            }
-
-            edits.ends_journal = true;
-            self.write(&edits)?;
-        }
-
-        journal::blank(path);
-        Ok(())
     }
 
     pub(super) fn write(&self, edits: &Edits) -> io::Result<()> {

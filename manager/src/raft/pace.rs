@@ -14,9 +14,6 @@
 //! the round trip that the leader's messages tell, so that they wait at least as long as it plans.
 //! They forget their own round trips then: a follower measures only during elections, so it would keep the
 //! delays of the fault that caused the last one, and refuse to replace the next failed leader.
-//!
-//! The timing of release 485eb5d is fixed: after 0.45 s without a heartbeat, it starts an election.
-//! While such a member responds, heartbeats stay as frequent as in a local network.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -29,6 +26,7 @@ use shoal_proto::spec::RaftSpec;
 use shoal_proto::wire::RaftMessage;
 use tokio::time::Instant;
 
+use crate::raft::old::timing::FixedMembers;
 use crate::raft::pulse::PULSES;
 use crate::raft::runtime::{Factor, Stretch};
 
@@ -151,8 +149,6 @@ struct Peer {
     round_trips: Delays,
     /// The member's time for a sync, and when the member told it.
     disk: Option<(Instant, Duration)>,
-    /// Whether the member's release has a fixed timing.
-    is_fixed: bool,
     /// Time of the last message.
     heard: Option<Instant>,
 }
@@ -198,6 +194,7 @@ struct State {
     /// Delays of this manager's disk. Each core opens the log anew.
     disk: Arc<DiskDelays>,
     peers: HashMap<u64, Peer>,
+    fixed: FixedMembers,
     /// Round trip for which the leader's timing allows.
     leader: Duration,
     leads: bool,
@@ -206,9 +203,9 @@ struct State {
 
 impl State {
     fn peer(&mut self, id: u64, now: Instant, told: u32) -> &mut Peer {
+        self.fixed.note(id, now, told);
         let peer = self.peers.entry(id).or_default();
         peer.heard = Some(now);
-        peer.is_fixed = told == 0;
         peer
     }
 
@@ -239,7 +236,7 @@ impl State {
         let disk = disks.fold(self.disk.longest(now), Duration::max);
         let round_trip = self.round_trip(now);
         let both = self.percent(round_trip + disk);
-        if self.recent_peers(now).any(|peer| peer.is_fixed) {
+        if self.fixed.is_any_heard(now, MEMORY) {
             return (100, both);
         }
 

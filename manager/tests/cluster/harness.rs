@@ -23,7 +23,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::level::LEVEL;
 use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskStatus};
-use shoal_proto::packed;
+use shoal_proto::old::packed;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, SecretSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::agent_message::Message as ToManager;

@@ -6,16 +6,16 @@ use std::io::Read as _;
 use flate2::read::DeflateDecoder;
 use prost::Message as _;
 
+use super::columns::UnpackError::{self, Columns};
+use super::columns::{
+    self, ANSWERS_PROBES, CONTAINER, HOSTNAME, LISTED_EARLY, LOST, SERVING, SHORT_ID,
+};
 use super::{DEFLATED, NodeEntry, OF_NODE, PLAIN, ServiceEntry, USUAL_CONTAINER};
 use crate::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
 use crate::codec;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::packed::UnpackError::{self, Columns};
-use crate::packed::{
-    self, ANSWERS_PROBES, CONTAINER, HOSTNAME, LISTED_EARLY, LOST, SERVING, SHORT_ID,
-};
 use crate::wire::{CompactPart, PackedAssignments, TaskIds};
 
 /// Largest size of a part in bytes after decompression. A million endpoints need a tenth of it.
@@ -39,7 +39,7 @@ impl Reader {
         let mut set: AssignmentSet = codec::decode(&message.own)?;
         for part in &message.parts {
             let part = decompress(part)?;
-            let network = NetworkId::from_bits(packed::id(&part.network)?);
+            let network = NetworkId::from_bits(columns::id(&part.network)?);
             let mut entries = self.dictionaries.remove(&network).unwrap_or_default();
             entries.extend(&part)?;
             entries.read_rows(network, &part, &mut set.put)?;
@@ -79,13 +79,13 @@ impl Entries {
         }
 
         self.nodes.truncate(kept_nodes);
-        for (id, addr) in packed::ids(&part.node_ids)?.zip(&part.node_addresses) {
+        for (id, addr) in columns::ids(&part.node_ids)?.zip(&part.node_addresses) {
             self.nodes
-                .push((NodeId::from_bits(id), packed::address_of(addr)?));
+                .push((NodeId::from_bits(id), columns::address_of(addr)?));
         }
 
         self.services.truncate(kept_services);
-        let ids = packed::ids(&part.service_ids)?.map(ServiceId::from_bits);
+        let ids = columns::ids(&part.service_ids)?.map(ServiceId::from_bits);
         self.services
             .extend(ids.zip(part.service_names.iter().cloned()));
         Ok(())
@@ -120,14 +120,14 @@ impl Entries {
                 let (service, name) = self.services.get(service as usize).ok_or(Columns)?;
                 record.owner = EndpointOwner::Task(task);
                 record.service = Some(*service);
-                record.name = format!("{name}.{}.{task}", packed::middle_of(*slot, node));
+                record.name = format!("{name}.{}.{task}", columns::middle_of(*slot, node));
                 if flags & USUAL_CONTAINER != 0 {
                     record.aliases.push(task.short_container_id());
                 }
                 if flags & CONTAINER != 0 {
                     record
                         .aliases
-                        .push(packed::to_hex(*containers.next().ok_or(Columns)?));
+                        .push(columns::to_hex(*containers.next().ok_or(Columns)?));
                 }
                 if flags & HOSTNAME != 0 {
                     record
@@ -193,7 +193,7 @@ fn task_ids(column: Option<&TaskIds>) -> Result<Vec<TaskId>, UnpackError> {
         return Ok(Vec::new());
     };
 
-    let mut literals = packed::ids(&column.literals)?.map(TaskId::from_bits);
+    let mut literals = columns::ids(&column.literals)?.map(TaskId::from_bits);
     let mut task = TaskId::at(0);
     let mut tasks = Vec::with_capacity(column.steps.len());
     for step in &column.steps {

@@ -6,8 +6,8 @@ use crate::assignment::{
     ServiceRecord,
 };
 use crate::codec;
+use crate::compact::{Part, UnpackError};
 use crate::id::{IdSource, NetworkId, SequentialIds, TaskId, TaskSeries};
-use crate::packed::{Part, UnpackError};
 use crate::spec::EndpointMode;
 use crate::wire::PackedAssignments;
 

@@ -7,13 +7,13 @@ use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use prost::Message as _;
 
+use super::columns::{self, CONTAINER, HOSTNAME, Part, Row};
 use super::{NodeEntry, OF_NODE, ServiceEntry, USUAL_CONTAINER};
 use crate::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
 use crate::codec;
 use crate::id::{NetworkId, ServiceId, TaskId};
-use crate::packed::{self, CONTAINER, HOSTNAME, Part, Row};
 use crate::wire::{CompactPart, TaskIds};
 
 /// Size in bytes below which a part is stored, because preparing the compression would cost more than it saves.
@@ -156,7 +156,7 @@ impl Dictionary {
     }
 
     fn add_endpoint(&mut self, record: &EndpointRecord, columns: &mut Columns) {
-        let flags = match packed::row(record) {
+        let flags = match columns::row(record) {
             Some(row) => self.add_task(&row, columns),
             None if is_of_node(record) => OF_NODE,
             None => {
@@ -166,7 +166,7 @@ impl Dictionary {
                     .push(AssignmentItem::Endpoint(record.clone()));
             }
         };
-        columns.flags.push(flags | packed::state_flags(record));
+        columns.flags.push(flags | columns::state_flags(record));
         columns.addresses.push(record.addr.into());
         columns
             .nodes
@@ -183,7 +183,7 @@ impl Dictionary {
 
         let container = match row.container {
             None => 0,
-            Some(id) if packed::to_hex(id) == row.task.short_container_id() => USUAL_CONTAINER,
+            Some(id) if columns::to_hex(id) == row.task.short_container_id() => USUAL_CONTAINER,
             Some(id) => {
                 columns.containers.extend(id);
                 CONTAINER
@@ -198,7 +198,7 @@ impl Dictionary {
         columns.removed.sort_unstable_by_key(|task| task.position());
 
         let mut part = CompactPart {
-            network: packed::id_bytes(network.bits()),
+            network: columns::id_bytes(network.bits()),
             kept_nodes: kept.0,
             kept_services: kept.1,
             node_ids: nodes
@@ -207,7 +207,7 @@ impl Dictionary {
                 .collect(),
             node_addresses: nodes
                 .iter()
-                .map(|(_, addr)| packed::address_bytes(*addr))
+                .map(|(_, addr)| columns::address_bytes(*addr))
                 .collect(),
             service_ids: services
                 .iter()

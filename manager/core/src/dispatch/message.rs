@@ -2,17 +2,16 @@
 //!
 //! ## Design notes
 //! A changed endpoint of a network goes to every node on the network. So it is encoded once, and the
-//! messages contain the same bytes. Agents get [`Message::compact`]. Those of the releases 0.2 and 0.3 need
-//! [`Message::pack`], and those of release 485eb5d [`Message::encode`], which joins the parts to the encoding of one
-//! [`AssignmentSet`], in the format of `shoal_proto::codec` (MessagePack).
+//! messages contain the same bytes. Agents get [`Message::compact`]. Older agents get one of the [`old`] forms.
 
-use std::sync::{Arc, OnceLock};
+mod old;
 
-use serde::Serialize;
+use std::sync::Arc;
+
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
+use shoal_proto::compact::Part;
 use shoal_proto::object::Task;
-use shoal_proto::packed::{self, Part};
 use shoal_proto::sparse::Sparse;
 use shoal_proto::wire::PackedAssignments;
 
@@ -25,10 +24,7 @@ pub(super) struct Shared {
     remove: Vec<AssignmentKey>,
     /// The compact form. It depends on the parts before it, so it cannot wait for a message.
     compact: Part,
-    /// The packed form, as soon as a message needs it.
-    packed: OnceLock<Part>,
-    /// The encoded items and the encoded keys, as soon as a message needs them.
-    encoded: OnceLock<(Vec<u8>, Vec<u8>)>,
+    old: old::Forms,
 }
 
 impl Shared {
@@ -48,30 +44,6 @@ impl Shared {
     pub(super) fn is_empty(&self) -> bool {
         self.put.is_empty() && self.remove.is_empty()
     }
-
-    fn packed(&self) -> Part {
-        let pack = || {
-            let put = self.put.iter().map(|item| &**item);
-            packed::pack(put, self.remove.iter().copied())
-        };
-        self.packed.get_or_init(pack).clone()
-    }
-
-    fn encoded(&self) -> &(Vec<u8>, Vec<u8>) {
-        self.encoded.get_or_init(|| {
-            let mut put = Vec::new();
-            for item in &self.put {
-                put.extend(codec::encode(&**item));
-            }
-
-            let mut remove = Vec::new();
-            for key in &self.remove {
-                remove.extend(codec::encode(key));
-            }
-
-            (put, remove)
-        })
-    }
 }
 
 /// An [`AssignmentSet`] for one node, whose shared parts are encoded only once.
@@ -83,34 +55,6 @@ pub struct Message {
     /// pointer.
     pub(super) tasks: Vec<Arc<Task>>,
     pub(super) shared: Vec<Arc<Shared>>,
-}
-
-/// The fields of [`AssignmentSet`] before its lists, in the same order.
-#[derive(Serialize)]
-struct Head {
-    complete: bool,
-    sequence: u64,
-    version: u64,
-}
-
-/// Number of the fields of an [`AssignmentSet`].
-const FIELDS: u8 = 5;
-
-/// Writes the beginning of a MessagePack array.
-fn begin_array(out: &mut Vec<u8>, length: usize) {
-    match (u8::try_from(length), u16::try_from(length)) {
-        (Ok(length @ 0..16), _) => out.push(0x90 | length),
-        (_, Ok(length)) => {
-            out.push(0xdc);
-            out.extend(length.to_be_bytes());
-        }
-        _ => {
-            // A message is far shorter than 4 GiB, so the number of its items fits.
-            let length = u32::try_from(length).unwrap_or(u32::MAX);
-            out.push(0xdd);
-            out.extend(length.to_be_bytes());
-        }
-    }
 }
 
 impl Message {
@@ -131,112 +75,10 @@ impl Message {
         self.with_parts(|part| part.compact.clone())
     }
 
-    pub fn pack(&self) -> PackedAssignments {
-        self.with_parts(Shared::packed)
-    }
-
     fn with_parts(&self, form: impl Fn(&Shared) -> Part) -> PackedAssignments {
         PackedAssignments {
             own: codec::encode(&Sparse(&self.with_tasks())).into(),
             parts: self.shared.iter().map(|part| form(part)).collect(),
-        }
-    }
-
-    /// Returns the encoded [`AssignmentSet`].
-    pub fn encode(&self) -> Vec<u8> {
-        let parts: Vec<_> = self.shared.iter().map(|part| part.encoded()).collect();
-        let shared_bytes: usize = parts
-            .iter()
-            .map(|(put, remove)| put.len() + remove.len())
-            .sum();
-        let mut out = codec::encode(&Head {
-            complete: self.own.complete,
-            sequence: self.own.sequence,
-            version: self.own.version,
-        });
-
-        // The map has two more fields than its head.
-        out[0] = 0x80 | FIELDS;
-        out.reserve(shared_bytes + 64);
-        out.extend(codec::encode(&"put"));
-        begin_array(&mut out, self.put_count());
-        for (put, _) in &parts {
-            out.extend_from_slice(put);
-        }
-        for item in &self.with_tasks().put {
-            out.extend(codec::encode(item));
-        }
-
-        let removed = self.shared.iter().map(|part| part.remove.len());
-        out.extend(codec::encode(&"remove"));
-        begin_array(&mut out, removed.sum::<usize>() + self.own.remove.len());
-        for (_, remove) in &parts {
-            out.extend_from_slice(remove);
-        }
-        for key in &self.own.remove {
-            out.extend(codec::encode(key));
-        }
-
-        out
-    }
-
-    /// Returns the message as agents decode it. Checks that both forms have the same meaning.
-    #[cfg(test)]
-    pub(crate) fn decoded(&self) -> AssignmentSet {
-        let set: AssignmentSet = codec::decode(&self.encode()).expect("an assignment set");
-        let mut unpacked = packed::unpack(&self.pack()).expect("an assignment set");
-        let mut expected = set.clone();
-        for set in [&mut unpacked, &mut expected] {
-            set.put.sort_by_key(AssignmentItem::key);
-            set.remove.sort_unstable();
-        }
-        assert_eq!(unpacked, expected);
-        set
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::assignment::PublishedRecord;
-    use shoal_proto::id::ServiceId;
-
-    use super::*;
-
-    #[test]
-    fn the_parts_make_the_encoding_of_the_whole_set() {
-        for count in [0, 3, 20, 300, 70_000] {
-            let items: Vec<AssignmentItem> = (0..count)
-                .map(|number| {
-                    AssignmentItem::Published(PublishedRecord {
-                        scoped_ports: Vec::new(),
-                        service: ServiceId::from_bits(number),
-                        ports: Vec::new(),
-                    })
-                })
-                .collect();
-            let keys: Vec<AssignmentKey> = items.iter().map(AssignmentItem::key).collect();
-            let set = AssignmentSet {
-                complete: count == 3,
-                sequence: 7,
-                version: 1 << 47,
-                put: items.clone(),
-                remove: keys.clone(),
-            };
-
-            let half = items.len() / 2;
-            let put = items[..half].iter().cloned().map(Arc::new).collect();
-            let shared = Shared::new(put, keys[..half].to_vec(), Part::new());
-            let message = Message {
-                tasks: Vec::new(),
-                own: AssignmentSet {
-                    put: items[half..].to_vec(),
-                    remove: keys[half..].to_vec(),
-                    ..set.clone()
-                },
-                shared: vec![Arc::new(shared)],
-            };
-            assert!(message.encode() == codec::encode(&set), "{count} items");
-            assert_eq!(message.put_count(), items.len());
         }
     }
 }

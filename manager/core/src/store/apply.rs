@@ -3,7 +3,7 @@
 //!
 //! ## Design notes
 //! Managers of release 485eb5d apply the same entries, and have to accept the same ones. They do not
-//! know the fields in [`super::newer`]. So a patch that changes nothing but these fields leaves the
+//! know the fields in [`first_release`]. So a patch that changes nothing but these fields leaves the
 //! version of the object as it is.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,9 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::template;
 use shoal_proto::time::Timestamp;
 
+use super::Store;
 use super::log::Event;
-use super::{Store, newer};
+use super::old::first_release;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
     TaskPatch,
@@ -545,7 +546,7 @@ impl Store {
         if after == **before {
             return Ok(false);
         }
-        if newer::is_same_service(before, &after) {
+        if first_release::is_same_service(before, &after) {
             let before = Arc::clone(before);
             let after = Arc::new(after);
             self.services.insert(id, Arc::clone(&after));
@@ -593,7 +594,7 @@ impl Store {
         if after == **before {
             return Ok(false);
         }
-        if newer::is_same_node(before, &after) {
+        if first_release::is_same_node(before, &after) {
             let before = Arc::clone(before);
             let after = Arc::new(after);
             self.nodes.insert(id, Arc::clone(&after));

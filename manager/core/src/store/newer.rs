@@ -6,13 +6,6 @@
 //!
 //! The list of removed nodes, with the validity of their certificates, is the one exception. Without it, a manager
 //! that is removed during an upgrade could announce a recovery later, and the other managers would stop.
-//!
-//! Builds between release 485eb5d and the second level stored the fields of that level in any case. Their logs have to
-//! give the same store as before, so the fields decide neither whether a change is accepted nor which
-//! version an object gets. The entry that leaves the first level writes them again, so that all stores are equal.
-
-mod fields;
-mod inert;
 
 use std::sync::Arc;
 
@@ -20,42 +13,15 @@ use shoal_proto::error::Failure;
 use shoal_proto::extension::{Extended, HOLD_LEVEL};
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
-use shoal_proto::object::{Cluster, Node, Service};
-use shoal_proto::spec::{ContainerSpec, ServiceSpec};
+use shoal_proto::object::{Cluster, Service};
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::Stack;
-use shoal_proto::template;
 
-pub use self::fields::Restrict;
 use super::Store;
+pub use super::old::fields::Restrict;
+use super::old::first_release::has_newer_fields;
+use super::old::inert;
 use crate::store::change::{Change, Expect, NodePatch, Object};
-
-/// Returns whether both versions of a node are equal for release 485eb5d.
-pub(super) fn is_same_node(old: &Node, new: &Node) -> bool {
-    let mut known = new.clone();
-    if let (Some(new), Some(old)) = (&mut known.description, &old.description) {
-        new.exchanges_images = old.exchanges_images;
-        new.level = old.level;
-    }
-    known == *old
-}
-
-/// Returns whether both versions of a service are equal for release 485eb5d, if their specs are the
-/// same.
-pub(super) fn is_same_service(old: &Service, new: &Service) -> bool {
-    let mut known = new.clone();
-    if let (Some(new), Some(old)) = (&mut known.update_status, &old.update_status) {
-        new.rollback_reason.clone_from(&old.rollback_reason);
-    }
-    known == *old
-}
-
-fn has_newer_fields(service: &Service) -> bool {
-    let specs = [Some(&service.spec), service.previous_spec.as_deref()];
-    let mut specs = specs.into_iter().flatten();
-    let status = service.update_status.as_ref();
-    specs.any(|spec| !spec.task.container.registry_auth.is_empty())
-        || status.is_some_and(|status| !status.rollback_reason.is_empty())
-}
 
 impl Store {
     /// The level of the cluster. Nobody writes anything that an older level does not know.
@@ -88,26 +54,6 @@ impl Store {
             message = format!("{message}, and set {HOLD_LEVEL}=false");
         }
         Err(Failure::conflict(message))
-    }
-
-    /// Returns whether a container has a template that nodes of the first level refuse, in its settings or
-    /// in one of its files.
-    pub(crate) fn has_newer_templates(&self, container: &ContainerSpec) -> bool {
-        let secrets = container.secrets.iter().filter_map(|one| {
-            let spec = &self.secret(one.id)?.spec;
-            spec.is_template.then_some(&spec.data[..])
-        });
-        let configs = container.configs.iter().filter_map(|one| {
-            let spec = &self.config(one.id)?.spec;
-            spec.is_template.then_some(&spec.data[..])
-        });
-        let settings = template::texts(container).map(String::as_bytes);
-        let mut templates = settings.chain(secrets).chain(configs);
-        templates.any(|bytes| {
-            str::from_utf8(bytes)
-                .ok()
-                .is_none_or(template::uses_language)
-        })
     }
 }
 
@@ -147,7 +93,7 @@ fn raise_service(stored: &Service, level: u32) -> Option<Change> {
 }
 
 /// Returns the specs of the services in all revisions.
-fn specs_of(stack: &mut Stack) -> impl Iterator<Item = &mut ServiceSpec> {
+pub(super) fn specs_of(stack: &mut Stack) -> impl Iterator<Item = &mut ServiceSpec> {
     let revisions = stack.history.iter_mut().chain([&mut stack.revision]);
     revisions
         .map(|revision| Arc::make_mut(&mut revision.spec))

@@ -5,7 +5,6 @@
 //! So no task reaches a node before its volume does, and the entries of a deployment carry nothing extra.
 
 mod index;
-mod migrate;
 mod ties;
 mod users;
 
@@ -13,8 +12,9 @@ use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{OtherCopy, Standing, Usage, Volume, VolumeUser};
+use shoal_proto::object::{OtherCopy, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
@@ -42,6 +42,27 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
     next.retired.take_if(|other| other.node == copy.node);
     next.standbys.retain(|other| other.node != copy.node);
     next
+}
+
+/// A task that never became healthy has no data that would be worth a tie to its node.
+pub(super) fn has_run(task: &Task) -> bool {
+    !task.running_since.is_zero() || task.status.state == TaskState::Complete
+}
+
+/// Returns whether both tasks of a slot write to one local volume.
+pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
+    let is_written = |name: &str| {
+        new.spec
+            .container
+            .local_volumes()
+            .any(|one| one.source == name)
+    };
+    old.node_id == new.node_id
+        && old
+            .spec
+            .container
+            .local_volumes()
+            .any(|one| is_written(&one.source))
 }
 
 impl Store {

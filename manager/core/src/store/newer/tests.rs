@@ -1,7 +1,7 @@
 //! Tests of the fields that release 485eb5d does not know.
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{NodeDescription, Recovery, UpdateStatus};
+use shoal_proto::object::{Node, NodeDescription, Recovery, UpdateStatus};
 use shoal_proto::spec::RegistryAuth;
 use shoal_proto::time::Timestamp;
 

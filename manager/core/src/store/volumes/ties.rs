@@ -110,7 +110,7 @@ impl Store {
     }
 
     /// `last_name` stands in for the hostname of a removed node. Returns `None` for a template that nodes reject.
-    pub(super) fn volume_name(
+    pub(in crate::store) fn volume_name(
         &self,
         task: &Task,
         mount: &Mount,
@@ -210,7 +210,7 @@ impl Store {
     }
 
     /// A slot has left its volume only when a task has started elsewhere, so an arrival comes second.
-    pub(super) fn own_volume(&self, task: &Task, mount: &Mount) -> Option<&Arc<Volume>> {
+    pub(in crate::store) fn own_volume(&self, task: &Task, mount: &Mount) -> Option<&Arc<Volume>> {
         let usage = |volume: &Volume| volume.usage(&task.service_name, task.slot);
         self.volumes_of_slot(&task.service_name, task.slot)
             .filter(|volume| {

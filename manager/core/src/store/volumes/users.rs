@@ -11,9 +11,9 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
+use super::has_run;
 use super::ties::names_plugin;
 use crate::store::Store;
-use crate::store::homes::has_run;
 
 /// Number of users from which a volume drops those of removed services, and takes no further slots of a job.
 const MANY_USERS: usize = 64;
@@ -125,7 +125,7 @@ impl Store {
     }
 
     /// Returns the volume of this name on a node, or a new one.
-    pub(super) fn volume_for(
+    pub(in crate::store) fn volume_for(
         &self,
         task: &Task,
         mount: &Mount,
@@ -147,7 +147,7 @@ impl Store {
     }
 
     /// Makes a slot a user of the volumes on the node of its task.
-    pub(super) fn enter(&mut self, now: Timestamp, task: &Task, usage: Usage) {
+    pub(in crate::store) fn enter(&mut self, now: Timestamp, task: &Task, usage: Usage) {
         let Some(node) = task.node_id else { return };
         for (name, mount) in self.volume_names(task, node) {
             if mount.read_only && !self.is_single(task) {
@@ -164,7 +164,7 @@ impl Store {
         }
     }
 
-    pub(super) fn set_usage(
+    pub(in crate::store) fn set_usage(
         &mut self,
         now: Timestamp,
         mut volume: Volume,
@@ -291,7 +291,7 @@ impl Store {
     }
 
     /// Only the status of a task tells the storage of a volume that no node reports.
-    pub(super) fn note_shared(&mut self, now: Timestamp, task: &Task) {
+    pub(in crate::store) fn note_shared(&mut self, now: Timestamp, task: &Task) {
         // Older nodes tell only whether all volumes are shared.
         let shared = task.status.shared_mounts;
         let is_shared = |position| shared.is_empty() || shared.contains(position);

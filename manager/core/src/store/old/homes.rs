@@ -14,7 +14,8 @@ use shoal_proto::object::{Slot, Task};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
-use super::Store;
+use crate::store::Store;
+use crate::store::volumes::has_run;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
@@ -23,27 +24,6 @@ pub struct Home {
     pub node_name: Arc<str>,
     /// Version of the store at which scaling removed the slot; `None` while the slot exists.
     pub vacated: Option<u64>,
-}
-
-/// A task that never became healthy has no data that would be worth a tie to its node.
-pub(super) fn has_run(task: &Task) -> bool {
-    !task.running_since.is_zero() || task.status.state == TaskState::Complete
-}
-
-/// Returns whether both tasks of a slot write to one local volume.
-pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
-    let is_written = |name: &str| {
-        new.spec
-            .container
-            .local_volumes()
-            .any(|one| one.source == name)
-    };
-    old.node_id == new.node_id
-        && old
-            .spec
-            .container
-            .local_volumes()
-            .any(|one| is_written(&one.source))
 }
 
 impl Store {
@@ -64,7 +44,7 @@ impl Store {
     }
 
     /// Updates the home for a changed task, and marks a task that is placed away from home.
-    pub(super) fn track_home(&mut self, before: Option<&Task>, after: &mut Task) {
+    pub(in crate::store) fn track_home(&mut self, before: Option<&Task>, after: &mut Task) {
         if !after.spec.container.has_local_volumes()
             || !self.allows(Feature::VolumeAffinity)
             || self.allows(Feature::Volumes)
@@ -116,7 +96,7 @@ impl Store {
     }
 
     /// Takes the first homes from the tasks of a cluster whose level has just risen.
-    pub(super) fn find_homes(&mut self) {
+    pub(in crate::store) fn find_homes(&mut self) {
         let tasks = self
             .tasks()
             .filter(|task| has_run(task) && task.spec.container.has_local_volumes());
@@ -133,7 +113,7 @@ impl Store {
         }
     }
 
-    pub(super) fn forget_homes(&mut self, id: ServiceId) {
+    pub(in crate::store) fn forget_homes(&mut self, id: ServiceId) {
         let slots: Vec<u64> = self.homes_of_service(id).map(|(slot, _)| slot).collect();
         for slot in slots {
             self.homes.remove(&(id, slot));

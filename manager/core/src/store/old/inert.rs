@@ -11,14 +11,14 @@ use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
 /// Returns the spec with its labels renamed, if `level`, at which it was stored, lacks their settings.
-pub(super) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
+pub(in crate::store) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
     let mut spec = spec.clone();
     rename::<ClusterSpec>(&mut spec.labels, level);
     spec
 }
 
 /// Returns the service with the labels of its specs renamed, if `level` lacks their settings.
-pub(super) fn service(service: &Service, level: u32) -> Service {
+pub(in crate::store) fn service(service: &Service, level: u32) -> Service {
     let mut service = service.clone();
     rename::<ServiceSpec>(&mut service.spec.labels, level);
     if let Some(previous) = &mut service.previous_spec {
@@ -33,7 +33,7 @@ pub(super) fn service(service: &Service, level: u32) -> Service {
     service
 }
 
-pub(super) fn rename<S: Extended>(labels: &mut Labels, level: u32) {
+pub(in crate::store) fn rename<S: Extended>(labels: &mut Labels, level: u32) {
     for row in S::extensions_above(level) {
         if let Below::Refused(_, old) | Below::RefusedIfNew(_, old) = row.below
             && old == OldLabel::Renamed

@@ -16,6 +16,7 @@ use shoal_proto::time::Timestamp;
 use shoal_proto::volume::MountSet;
 
 use crate::store::change::{Change, Object};
+use crate::store::newer::specs_of;
 
 /// A stored value with fields that lower levels lack.
 pub trait Restrict {
@@ -250,7 +251,7 @@ impl Restrict for JobStatus {
 
 impl Restrict for Stack {
     fn restrict(&mut self, level: u32) {
-        super::specs_of(self).for_each(|spec| spec.restrict(level));
+        specs_of(self).for_each(|spec| spec.restrict(level));
         if !Feature::Problems.is_in(level) {
             for revision in self.history.iter_mut().chain([&mut self.revision]) {
                 revision.author.clear();

@@ -8,7 +8,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Origin;
 
-use crate::store::homes::has_run;
+use crate::store::volumes::has_run;
 use crate::store::{Home, Store};
 
 impl Store {

@@ -11,13 +11,48 @@
 use std::io;
 use std::path::Path;
 
+use prost::Message as _;
 use sha2::{Digest, Sha256};
 
+use crate::raft::log_files::{Edits, LogFiles, OnDamage};
+
+/// Key of the journal's epoch. A database without it is complete, whatever file lies beside it.
+pub(in crate::raft) const EPOCH: &str = "journal";
 const PAGE: usize = 4096;
 const DIGEST_BYTES: usize = 32;
 const HEAD_BYTES: usize = DIGEST_BYTES + 2 * size_of::<u64>();
 const FILE_BYTES: usize = 256 * PAGE;
 const BLANK: &[u8] = &[0; PAGE];
+
+impl LogFiles {
+    /// Moves the writes that release 0.3 has left in its journal to the database. After a return, that release
+    /// finds no epoch, and starts a new journal.
+    pub(in crate::raft) fn absorb_journal(
+        &self,
+        path: &Path,
+        on_damage: OnDamage,
+    ) -> io::Result<()> {
+        if let Some(epoch) = self.meta(EPOCH)? {
+            let epoch = epoch.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+            let mut edits = Edits::default();
+            let replayed = read(path, u64::from_le_bytes(epoch), |payload| {
+                Ok(edits.records.merge(payload)?)
+            });
+            if let Err(error) = replayed {
+                return match (on_damage, error.kind()) {
+                    (OnDamage::Salvage, io::ErrorKind::InvalidData) => self.write(&edits),
+                    _ => Err(error),
+                };
+            }
+
+            edits.ends_journal = true;
+            self.write(&edits)?;
+        }
+
+        blank(path);
+        Ok(())
+    }
+}
 
 /// Returns epoch and payload if the bytes begin with a valid frame.
 fn parse(bytes: &[u8]) -> Option<(u64, &[u8])> {
@@ -38,7 +73,7 @@ fn damaged(problem: &str) -> io::Error {
 }
 
 /// Passes the payloads of this epoch to `replay`, the oldest first. Fails with `InvalidData` at the first damage.
-pub(super) fn read(
+fn read(
     path: &Path,
     epoch: u64,
     mut replay: impl FnMut(&[u8]) -> io::Result<()>,
@@ -78,7 +113,7 @@ pub(super) fn read(
 
 /// Leaves one page of zeros, so that no old secret stays in the file, and the folder has the same names in all
 /// releases. Nothing depends on the file any more, so a failure is no error.
-pub(super) fn blank(path: &Path) {
+fn blank(path: &Path) {
     let is_blank = std::fs::read(path).is_ok_and(|bytes| bytes == BLANK);
     if !is_blank && let Err(error) = std::fs::write(path, BLANK) {
         tracing::warn!(%error, "cannot empty the unused journal of the raft log");

@@ -10,10 +10,10 @@ use shoal_proto::id::StackId;
 use shoal_proto::object::Service;
 use shoal_proto::stack::{NAMESPACE_LABEL, Stack};
 
-use super::{Home, Store};
+use crate::store::{Home, Store};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FormerHomes {
+pub(in crate::store) struct FormerHomes {
     /// Name of the removed service.
     pub(super) service: String,
     pub(super) volumes: BTreeSet<String>,
@@ -28,7 +28,11 @@ fn volumes(service: &Service) -> BTreeSet<String> {
 
 impl Store {
     /// Keeps the homes of a removed member of a stack, or passes them to a new one.
-    pub(super) fn track_former_homes(&mut self, before: Option<&Service>, after: &Service) {
+    pub(in crate::store) fn track_former_homes(
+        &mut self,
+        before: Option<&Service>,
+        after: &Service,
+    ) {
         let name = after.spec.labels.get(NAMESPACE_LABEL);
         let Some(stack) = name.and_then(|name| self.stack_by_name(name)).cloned() else {
             return;

@@ -1,0 +1,4 @@
+//! The parts of raft that only older releases need.
+
+pub(super) mod journal;
+pub(super) mod timing;

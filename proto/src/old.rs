@@ -1,0 +1,3 @@
+//! The formats and rules that only older releases need.
+
+pub mod packed;
