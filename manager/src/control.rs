@@ -145,6 +145,8 @@ impl Inner {
         author: String,
         request: Arc<ControlRequest>,
     ) -> Result<ControlResponse, Failure> {
+        self.check_request(&request).await?;
+
         let mut id = [0; 16];
         self.options.entropy.fill(&mut id);
         let forwarded = Forwarded {

@@ -125,7 +125,6 @@ impl Inner {
         self.is_current()
             .await
             .map_err(|failure| unavailable(&failure))?;
-        images::check_level(&self.store()).map_err(|failure| unavailable(&failure))?;
         if !report::changes(&self.store(), node, &reports).is_empty() {
             let stored = self
                 .control(ControlRequest::ReportImages { node, reports })

@@ -78,7 +78,7 @@ impl Manager {
     /// manager, the port cannot be bound, or the disk fails.
     pub async fn bootstrap(options: ManagerOptions, spec: BootstrapSpec) -> Result<Self, Failure> {
         let mut ids = options.entropy.clone();
-        let unlock_key = next_key("", &spec.cluster, false, options.level, &mut ids)?;
+        let unlock_key = next_key("", &spec.cluster, false, &mut ids);
         options.relock(UnlockKey::new(&unlock_key)).await?;
 
         let raft_id = (options.entropy.next_u64() >> 1).max(1);

@@ -16,7 +16,6 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::image::{DigestSource, ImageDescriptor, ImagePlatform};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;
@@ -152,9 +151,8 @@ impl ManagerHandle {
         }
 
         let image = descriptor(self.describe_tag(node, name).await?);
-        if !self.local().allows(Feature::ClusterImages) {
-            self.inner.retire_older(name, search).await;
-        } else if let Some(tag) = search.to_store(name, &image)
+        if !self.inner.retire_instead_of_storing(name, search).await
+            && let Some(tag) = search.to_store(name, &image)
             && let Err(failure) = self.control(ControlRequest::StoreTag(Box::new(tag))).await
         {
             // The answer is right all the same, and the next search stores the tag.

@@ -265,7 +265,6 @@ pub struct FailedRuns {
     pub is_of_point: bool,
 }
 
-/// Needs `Feature::Backups`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupRequest {
     /// Adds a target, or replaces one that has not passed its test.

@@ -31,7 +31,7 @@ use crate::volume::VolumeReport;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ControlRequest {
     CreateService(Box<ServiceSpec>),
-    /// Creates a service that has run in another cluster. A job begins no run. Needs `Feature::EndedTasks`.
+    /// Creates a service that has run in another cluster. A job begins no run.
     ImportService {
         spec: Box<ServiceSpec>,
         ended: Vec<EndedTask>,
@@ -52,14 +52,13 @@ pub enum ControlRequest {
         /// Whether a run that has not ended is stopped. Otherwise the request fails.
         replace: bool,
     },
-    /// Needs `Feature::Rollouts`.
     SteerService {
         id: ServiceId,
         steering: Steering,
     },
     /// Removes a service and its tasks.
     RemoveService(ServiceId),
-    /// Begins a deployment. Needs `Feature::Stacks`, as all requests about stacks do.
+    /// Begins a deployment.
     DeployStack(Box<StackRequest>),
     RollbackStack {
         name: String,
@@ -100,12 +99,11 @@ pub enum ControlRequest {
         version: u64,
         spec: NodeSpec,
     },
-    /// Drains a node. Needs `Feature::Rollouts`.
+    /// Drains a node.
     DrainNode {
         id: NodeId,
         /// `None` keeps the deadline of a running drain, and otherwise selects that of the cluster.
         deadline: Option<Duration>,
-        /// Needs `Feature::Volumes`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keeps_volumes: bool,
     },
@@ -122,26 +120,25 @@ pub enum ControlRequest {
         rotate_worker_token: bool,
         rotate_manager_token: bool,
         rotate_unlock_key: bool,
-        /// The root that the cluster should have in the end; `None` changes nothing. Needs `Feature::RootRotation`.
+        /// The root that the cluster should have in the end; `None` changes nothing.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         root: Option<Box<Root>>,
     },
-    /// Stores a limited join token by its digest. Needs `Feature::LimitedTokens`.
+    /// Stores a limited join token by its digest.
     CreateJoinToken {
         digest: String,
         spec: TokenSpec,
     },
-    /// Removes the limited join token with this id. Needs `Feature::LimitedTokens`.
+    /// Removes the limited join token with this id.
     RemoveJoinToken(String),
-    /// Needs `Feature::Users`.
     CreateUser {
         user: Box<User>,
         /// The CA that has signed the user's certificate. The cluster keeps the first one, and refuses others.
         ca: Box<UserCa>,
     },
-    /// Removes the user with this name. Needs `Feature::Users`.
+    /// Removes the user with this name.
     RemoveUser(String),
-    /// Replaces the hosts that a deployer may route. Needs `Feature::Routes`.
+    /// Replaces the hosts that a deployer may route.
     GrantHosts {
         user: String,
         hosts: BTreeSet<String>,
@@ -169,7 +166,7 @@ pub enum ControlRequest {
         node: NodeId,
         reports: Vec<ImageReport>,
     },
-    /// Moves a volume with its tasks. Needs `Feature::Volumes`, as all requests about volumes do.
+    /// Moves a volume with its tasks.
     MoveVolume {
         id: VolumeId,
         to: NodeId,
@@ -183,7 +180,6 @@ pub enum ControlRequest {
     /// Gives the data of a volume up. Nothing is deleted on its node.
     ForgetVolume(VolumeId),
     Backups(BackupRequest),
-    /// Needs `Feature::Routes`, as the next two requests do.
     Certificates(CertificateRequest),
     /// Stores a verdict about the canaries of the update to `spec_version`. Not part of the user API.
     JudgeCanaries {

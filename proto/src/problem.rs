@@ -159,7 +159,6 @@ impl ProblemRecord {
     }
 }
 
-/// Needs `Feature::Problems`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProblemRequest {
     /// All present problems, as the leader sees them. Not part of the user API.

@@ -116,7 +116,6 @@ pub struct Refusal {
     pub retry_after: Duration,
 }
 
-/// Needs `Feature::Problems`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReceiverRequest {
     Add {

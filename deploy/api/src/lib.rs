@@ -33,6 +33,7 @@ mod error;
 mod gate;
 mod hijack;
 mod log_origins;
+mod old;
 mod outputs;
 mod query;
 mod remote;

@@ -14,7 +14,6 @@ mod attachment;
 mod backups;
 mod certificates;
 mod cluster;
-mod image;
 mod import;
 mod node;
 mod outage;
@@ -37,10 +36,10 @@ use shoal_proto::id::{
 use shoal_proto::time::Timestamp;
 
 pub use resource::initial_networks;
-pub use steering::check_rollouts;
 pub use token::use_token;
 
 pub use self::outage::Outage;
+use crate::cluster::images;
 use crate::data::mover;
 use crate::report::problems::{ledger, receivers};
 use crate::store::Store;
@@ -148,6 +147,8 @@ pub fn plan_request(
     context: Context<'_>,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
+    crate::store::old::requests::check(store, request)?;
+
     let now = context.now;
     match request {
         ControlRequest::CreateService(spec) => service::create(store, spec, ids, now),
@@ -200,22 +201,32 @@ pub fn plan_request(
         ControlRequest::CreateUser { user, ca } => user::create(store, user, ca),
         ControlRequest::RemoveUser(name) => user::remove(store, name),
         ControlRequest::GrantHosts { user, hosts } => user::grant_hosts(store, user, hosts),
-        ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
-        ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
+        // A late request may replace a newer tag. It also brings back the older stamps, so the next search repairs it.
+        ControlRequest::StoreTag(tag) => Ok(one(Change::put((**tag).clone()), Reply::Done)),
+        ControlRequest::ReportImages { node, reports } => {
+            Ok(done(images::report::changes(store, *node, reports)))
+        }
         ControlRequest::MoveVolume { id, to } => mover::start(store, *id, *to, now).map(done),
         ControlRequest::CancelVolumeMove(id) => mover::cancel(store, *id).map(done),
         ControlRequest::UseVolume { name, node } => decide::choose(store, name, *node).map(done),
         ControlRequest::ForgetVolume(id) => decide::forget(store, *id).map(done),
         ControlRequest::Backups(request) => backups::plan(store, request, now).map(done),
         ControlRequest::Certificates(request) => certificates::plan(store, request, now).map(done),
-        ControlRequest::Problems(request) => ledger::plan(store, request, now).map(done),
+        ControlRequest::Problems(request) => Ok(done(ledger::plan(store, request, now))),
         ControlRequest::Receivers(request) => receivers::plan(store, request, now).map(done),
         ControlRequest::JudgeCanaries {
             id,
             spec_version,
             verdict,
             comparison,
-        } => requests::judge(store, *id, *spec_version, *verdict, *comparison, now).map(done),
+        } => Ok(done(requests::judge(
+            store,
+            *id,
+            *spec_version,
+            *verdict,
+            *comparison,
+            now,
+        ))),
         ControlRequest::Autoscale { id, step } => {
             requests::autoscale(store, *id, step, now).map(done)
         }

@@ -11,6 +11,7 @@ mod hosts;
 mod interruptions;
 mod job;
 mod known_volumes;
+mod levels;
 mod listening;
 mod moves;
 mod named;

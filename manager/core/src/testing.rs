@@ -29,7 +29,7 @@ use crate::control::{Context, initial_networks, plan_request};
 use crate::reconcile::{Dirty, Planner, plan_all};
 use crate::report::problems::{self, Outside};
 use crate::store::change::Change;
-use crate::store::newer::LEVEL;
+use crate::store::newer::{LEVEL, restrict};
 use crate::store::{Restore, Store};
 
 /// The behaviour of a simulated container.
@@ -279,7 +279,8 @@ impl World {
             reachable_managers: &managers,
             voters: &voters,
         };
-        let planned = plan_request(&self.store, &request, context, &mut self.ids)?;
+        let mut planned = plan_request(&self.store, &request, context, &mut self.ids)?;
+        restrict(&self.store, &mut planned.changes);
         self.store
             .apply(self.store.version() + 1, self.now, &planned.changes)?;
         planned.reply.resolve(&self.store)

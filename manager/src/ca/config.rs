@@ -9,7 +9,6 @@ use rustls::pki_types::CertificateDer;
 use shoal_kit::identity::certificates;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::ClusterId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{ExternalCa, Root, RootCa};
 use shoal_proto::time::Timestamp;
 
@@ -214,8 +213,6 @@ impl ManagerHandle {
             return Ok(None);
         }
 
-        // An older leader would ignore the root.
-        store.require(Feature::RootRotation, "a change of the root certificate")?;
         prove(
             &root,
             &self.inner.signer,

@@ -12,7 +12,6 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::{Change, Expect, NodePatch};
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, Node};
 use shoal_proto::spec::{Availability, NodeRole, NodeSpec};
 use shoal_proto::wire::{IssueCertificateRequest, IssueCertificateResponse};
@@ -21,6 +20,7 @@ use tonic::Status;
 use super::service::{due_role, removed, role_of_returning};
 use super::{Grant, Request, tokens};
 use crate::inner::Inner;
+use crate::old;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 
@@ -208,12 +208,7 @@ impl Inner {
         if token.role == NodeRole::Manager {
             self.level_for_new_manager(request.level)?;
         }
-        if cluster.root_ca.rotation.is_some() && !Feature::RootRotation.is_in(request.level) {
-            return Err(Status::failed_precondition(
-                "the release on this node cannot follow the rotation of the root certificate: upgrade the node, or \
-                 join after the rotation",
-            ));
-        }
+        old::check_joiner(cluster, request.level)?;
 
         let node = Node {
             id,

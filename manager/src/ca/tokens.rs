@@ -11,7 +11,6 @@ use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, LimitedToken, TokenSpec};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
@@ -103,7 +102,6 @@ impl ManagerHandle {
     /// Creates a limited join token. Returns its text, which nobody can ask for again, and its record.
     pub async fn create_token(&self, spec: TokenSpec) -> Result<(String, LimitedToken), Failure> {
         let store = self.read().await?;
-        store.require(Feature::LimitedTokens, "a limited join token")?;
         let root = store
             .cluster()
             .map_or("", |cluster| &cluster.root_ca.certificate_pem);

@@ -17,7 +17,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use shoal_kit::entropy::Entropy;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Root, User, UserCa, UserSpec};
 use shoal_proto::time::Timestamp;
 
@@ -154,7 +153,7 @@ impl ManagerHandle {
         let request =
             Request::parse(request_pem).map_err(|error| Failure::invalid(chain(&error)))?;
 
-        self.read().await?.require(Feature::Users, "a user")?;
+        self.read().await?;
         if let Some(signer) = self.user_signer() {
             return self.store_user(signer, spec, &request, life).await;
         }

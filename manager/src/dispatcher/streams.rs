@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use shoal_kit::byte_stream::{self, ByteStream};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::wire::manager_message::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -63,11 +62,7 @@ impl Dispatcher {
         let session = self
             .responsive_session(node)
             .ok_or_else(|| Status::not_found(NOT_CONNECTED))?;
-        if !Feature::NodeStreams.is_in(session.description.level) {
-            return Err(Status::failed_precondition(
-                "its release of Shoal is too old for this request: upgrade the node",
-            ));
-        }
+        crate::old::check_streams(session.description.level)?;
 
         let (_awaited, call) = self.streams.expect((node, id.to_string()));
         let opened = async {

@@ -5,7 +5,6 @@ use shoal_manager_core::volumes::report::changes;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::volume::VolumeReport;
 
 use crate::inner::Inner;
@@ -24,11 +23,7 @@ pub(super) async fn report(
 
     inner.is_current().await?;
     let store = inner.store();
-    store.require(Feature::Volumes, "a report of volumes")?;
-    if !store
-        .node(node)
-        .is_some_and(|node| node.supports(Feature::Volumes))
-    {
+    if !store.knows_volumes_of(node) {
         return Err(Failure::unavailable(
             "the node's description is not stored yet",
         ));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use shoal_manager_core::cluster::tags::TagSearch;
+use shoal_proto::level::Feature;
 use shoal_proto::wire::RetireTagRequest;
 
 use crate::inner::Inner;
@@ -20,8 +21,17 @@ impl Inner {
         }
     }
 
+    /// Returns false, and does nothing, if the store can have the tag.
+    pub(crate) async fn retire_instead_of_storing(&self, tag: &str, search: &TagSearch) -> bool {
+        if self.store().allows(Feature::ClusterImages) {
+            return false;
+        }
+        self.retire_older(tag, search).await;
+        true
+    }
+
     /// Retires a tag on all managers but the one where it was given last.
-    pub(crate) async fn retire_older(&self, tag: &str, search: &TagSearch) {
+    async fn retire_older(&self, tag: &str, search: &TagSearch) {
         let answers = search.answers.iter();
         let ages = answers.filter_map(|(node, origin)| Some((*node, (*origin)?.age_millis?)));
         let winner = search.latest().map(|latest| latest.node);

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel, parse_duration};
+use super::row::{Allowed, Extension, Flag, Group, parse_duration};
 use crate::backup::Retention;
-use crate::level::Feature;
 use crate::spec::ServiceSpec;
 
 pub const BACKUP: &str = "shoal.backup";
@@ -16,7 +15,6 @@ pub const VOLUME_COPIES: &str = "shoal.volume-copies";
 pub const VOLUME_COPY_EVERY: &str = "shoal.volume-copy-every";
 
 /// An older release has stored such a label without any check of rights.
-const BELOW: Below = Below::RefusedIfNew(Feature::Backups, OldLabel::Renamed);
 
 pub(super) const GROUP: Group<ServiceSpec> = Group {
     heading: "Storage",
@@ -28,7 +26,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "the name of a backup target",
             default: "none",
             example: "offsite",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.target, text),
@@ -41,7 +38,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a cron expression",
             default: "that of the target",
             example: "0 * * * *",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.schedule, text),
@@ -54,7 +50,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: Retention::SYNTAX,
             default: "that of the target",
             example: "14d,12m",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::NoShorterRetention,
             set: |spec, text| Retention::parse(text).map(|keep| spec.backup.keep = Some(keep)),
@@ -67,7 +62,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a shell command",
             default: "none",
             example: "pg_dumpall -U postgres",
-            below: BELOW,
             is_secret: true,
             deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.command, text),
@@ -80,7 +74,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a duration from 1ms to 5m",
             default: "5s",
             example: "20s",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: set_pause,
@@ -93,7 +86,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a number from 0 to 4",
             default: "0",
             example: "1",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: set_copies,
@@ -106,7 +98,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a duration from 10s to 24h",
             default: "15m",
             example: "1m",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: set_copy_period,

@@ -4,12 +4,11 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
-use super::row::{Allowed, Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
+use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{images, routes};
 use crate::bandwidth::Rate;
 use crate::boolean;
 use crate::encryption::DEFAULT_PORT;
-use crate::level::Feature;
 use crate::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, VolumeAffinity};
 
@@ -55,7 +54,6 @@ const NODES: Group<ClusterSpec> = Group {
             values: "a number of at least 10",
             default: "250",
             example: "100",
-            below: Below::Waits(Feature::SuspectNodes),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_heartbeat_rate,
@@ -68,7 +66,6 @@ const NODES: Group<ClusterSpec> = Group {
             values: "a duration from 100ms to 24h",
             default: "12s",
             example: "30s",
-            below: Below::Waits(Feature::SuspectNodes),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_node_down_after,
@@ -81,7 +78,6 @@ const NODES: Group<ClusterSpec> = Group {
             values: "a duration of at least 1m, or never",
             default: "never",
             example: "24h",
-            below: Below::Refused(Feature::NodeRemoval, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_node_remove_after,
@@ -94,7 +90,6 @@ const NODES: Group<ClusterSpec> = Group {
             values: "a duration from 0s to 24h",
             default: "10m",
             example: "30s",
-            below: Below::Waits(Feature::Rollouts),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_drain_deadline,
@@ -107,7 +102,6 @@ const NODES: Group<ClusterSpec> = Group {
             values: "none, devices or all",
             default: "none",
             example: "all",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_service_privileges,
@@ -126,7 +120,6 @@ const UPGRADES: Group<ClusterSpec> = Group {
         values: "true or false",
         default: "false",
         example: "true",
-        below: Below::Works,
         is_secret: false,
         deployer: Allowed::Nothing,
         set: |_, text| boolean::parse(text).map(drop),
@@ -144,7 +137,6 @@ const NETWORKS: Group<ClusterSpec> = Group {
             values: "up to 256 IPv4 subnets with commas between them, or none",
             default: "none",
             example: "10.1.0.0/16,10.20.0.0/14",
-            below: Below::Waits(Feature::Growth),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_excluded_subnets,
@@ -157,7 +149,6 @@ const NETWORKS: Group<ClusterSpec> = Group {
             values: "true or false",
             default: "false",
             example: "true",
-            below: Below::Refused(Feature::Encryption, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_encrypt_networks,
@@ -170,7 +161,6 @@ const NETWORKS: Group<ClusterSpec> = Group {
             values: "a UDP port from 1024 to 65535",
             default: "7946",
             example: "51820",
-            below: Below::Refused(Feature::Encryption, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_encryption_port,
@@ -183,7 +173,6 @@ const NETWORKS: Group<ClusterSpec> = Group {
             values: "a whole number",
             default: "0",
             example: "1",
-            below: Below::Refused(Feature::Encryption, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_encryption_key_generation,
@@ -202,7 +191,6 @@ const VOLUMES: Group<ClusterSpec> = Group {
             values: "follow or preferred",
             default: "follow, but preferred in clusters from before 0.4",
             example: "preferred",
-            below: Below::RefusedIfNew(Feature::Volumes, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_default_volume_affinity,
@@ -215,7 +203,6 @@ const VOLUMES: Group<ClusterSpec> = Group {
             values: "a rate from 10kbit to 1000gbit such as 200mbit, or none",
             default: "none",
             example: "200mbit",
-            below: Below::Waits(Feature::Volumes),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_volume_bandwidth,

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Extension, Flag, Group};
 use crate::bandwidth::Bandwidth;
-use crate::level::Feature;
 use crate::spec::{
     ClusterSpec, Device, Gpus, HostOptions, SeccompMode, SecurityOption, ServicePrivileges,
     ServiceSpec,
@@ -39,7 +38,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "true or false",
             default: "false",
             example: "true",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| set(spec, |host| &mut host.privileged, boolean::parse(text)?),
@@ -52,7 +50,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of security options, as for run",
             default: "none",
             example: "no-new-privileges",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Only("no-new-privileges", only_confines),
             set: |spec, text| {
@@ -71,7 +68,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /PATH[:/TARGET][:rwm] or VENDOR/CLASS=NAME",
             default: "none",
             example: "/dev/fuse",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| set(spec, |host| &mut host.devices, list(text, device)?),
@@ -85,7 +81,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "all, reserved, a number or device=ID,ID",
             default: "none",
             example: "all",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_gpus,
@@ -98,7 +93,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a size such as 256m",
             default: "the node's",
             example: "256m",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.shm_size_bytes, signed_bytes(text)?),
@@ -111,7 +105,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a weight from 10 to 1000",
             default: "none",
             example: "200",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.io_weight, weight(text)?),
@@ -124,7 +117,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /dev/NAME:WEIGHT, from 10 to 1000",
             default: "none",
             example: "/dev/sda:200",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.io_weights, per_disk(text, weight)?),
@@ -137,7 +129,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /dev/NAME:SIZE",
             default: "none",
             example: "/dev/sda:1mb",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.read_bps, per_disk(text, bytes)?),
@@ -150,7 +141,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /dev/NAME:SIZE",
             default: "none",
             example: "/dev/sda:1mb",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set(spec, |host| &mut host.write_bps, per_disk(text, bytes)?),
@@ -163,7 +153,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /dev/NAME:NUMBER",
             default: "none",
             example: "/dev/sda:100",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| {
@@ -182,7 +171,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "a list of /dev/NAME:NUMBER",
             default: "none",
             example: "/dev/sda:100",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| {
@@ -201,7 +189,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: Bandwidth::VALUES,
             default: "none",
             example: "10mbit",
-            below: Below::RefusedIfNew(Feature::HostOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_bandwidth,

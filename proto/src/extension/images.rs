@@ -1,7 +1,6 @@
 //! The settings of the cluster's image policy. An empty value removes a rule.
 
-use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
-use crate::level::Feature;
+use super::row::{Allowed, Extension, Flag, Group};
 use crate::spec::{ClusterSpec, Enforcement, ImagePolicy};
 
 pub const POLICY: &str = "shoal.image-policy";
@@ -20,7 +19,6 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             values: "off, warn or refuse",
             default: "off",
             example: "refuse",
-            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_enforcement,
@@ -33,7 +31,6 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             values: "a list of HOST[:PORT][/PATH] or local",
             default: "all",
             example: "local",
-            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_registries,
@@ -46,7 +43,6 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             values: "a list of KEY[:KEY], each a public key in base64",
             default: "none",
             example: "a2V5",
-            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_keys,
@@ -59,7 +55,6 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             values: "negligible, unknown, low, medium, high or critical",
             default: "no scan",
             example: "medium",
-            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_max_severity,
@@ -72,7 +67,6 @@ pub(super) const GROUP: Group<ClusterSpec> = Group {
             values: "a list of ID=YYYY-MM-DD",
             default: "none",
             example: "CVE-2024-3094=2030-01-31",
-            below: Below::Refused(Feature::ImagePolicy, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_exceptions,

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
-use crate::level::Feature;
+use super::row::{Allowed, Extension, Flag, Group};
 use crate::spec::{PortConfig, PortScope, Protocol, PublishMode, ServiceSpec};
 
 pub const CLIENT_ADDRESS: &str = "shoal.client-address";
@@ -19,7 +18,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
             values: "keep or hide",
             default: "hide",
             example: "keep",
-            below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_client_address,
@@ -34,7 +32,6 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
                 of the service",
             default: "all addresses",
             example: "eth1",
-            below: Below::Refused(Feature::PortOptions, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_publish_on,

@@ -1,9 +1,8 @@
 //! Settings of routes, of their certificates, and of the decisions that follow from requests.
 
-use super::row::{Allowed, Below, Extension, Flag, Group, OldLabel};
+use super::row::{Allowed, Extension, Flag, Group};
 use crate::autoscale::{Bounds, Target};
 use crate::boolean;
-use crate::level::Feature;
 use crate::route::{parse_host, parse_routes};
 use crate::spec::{ClusterSpec, ServiceSpec};
 
@@ -23,7 +22,6 @@ pub const ROUTE_TRUSTED_PROXIES: &str = "shoal.route-trusted-proxies";
 pub const UPDATE_PROMOTE: &str = "shoal.update-promote";
 
 /// No label that an older release has stored opens a port, agrees to terms or changes a service.
-const BELOW: Below = Below::RefusedIfNew(Feature::Routes, OldLabel::Renamed);
 const MAX_ITEMS: usize = 256;
 
 pub(super) const SERVICE: Group<ServiceSpec> = Group {
@@ -37,7 +35,6 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             values: "a list of [http://]HOST[/PATH]:PORT, each followed by its options",
             default: "none",
             example: "shop.example.com:8080",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::GrantedHosts,
             set: |spec, text| parse_routes(text).ok().map(|routes| spec.routes = routes),
@@ -50,7 +47,6 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             values: "auto or manual",
             default: "manual",
             example: "auto",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| either(text, "auto", "manual").map(|is| spec.promotes_itself = is),
@@ -63,7 +59,6 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             values: "two numbers from 1 to 100000 such as 2-10, the lower one first",
             default: "none",
             example: "2-10",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: set_bounds,
@@ -76,7 +71,6 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             values: "processors such as cpu=0.5, or open requests such as requests=20",
             default: "70 % of the task's processors",
             example: "requests=20",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Any,
             set: set_target,
@@ -95,7 +89,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "constraints with commas between them, or all",
             default: "all",
             example: "node.labels.edge==true",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| list(text, "all", word).map(|all| spec.routing.nodes = all),
@@ -108,7 +101,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "always or none",
             default: "always",
             example: "none",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
@@ -123,7 +115,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "up to 256 addresses or subnets with commas between them, or none",
             default: "none",
             example: "10.1.0.0/16",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
@@ -138,7 +129,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "up to 256 hosts or *.DOMAIN with commas between them, or none",
             default: "none",
             example: "example.com",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| list(text, "none", host).map(|all| spec.routing.shared_hosts = all),
@@ -151,7 +141,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "true or false",
             default: "false",
             example: "true",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| boolean::parse(text).map(|is| spec.routing.has_access_log = is),
@@ -164,7 +153,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "true or false",
             default: "false",
             example: "true",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| boolean::parse(text).map(|is| spec.routing.acme.agrees_to_terms = is),
@@ -177,7 +165,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "an email address, or none",
             default: "none",
             example: "admin@example.com",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| optional(text, "@").map(|one| spec.routing.acme.email = one),
@@ -190,7 +177,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "a URL that begins with https://, or default",
             default: "that of Let's Encrypt",
             example: "https://acme.example.com/directory",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: set_directory,
@@ -203,7 +189,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "the name of a config, or none",
             default: "none",
             example: "acme-root",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| optional(text, "").map(|one| spec.routing.acme.root = one),
@@ -216,7 +201,6 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             values: "the name of a secret, or none",
             default: "none",
             example: "acme-account",
-            below: BELOW,
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::duration;
 use crate::error::Failure;
-use crate::level::{FIRST_LEVEL, Feature};
+use crate::old::settings::Below;
 use crate::spec::Labels;
 
 /// The text that stands for a value that its reader may not see.
@@ -21,7 +21,6 @@ pub struct Extension<S> {
     pub default: &'static str,
     /// A valid value other than the default. Tests take it through the flag and through every level.
     pub example: &'static str,
-    pub below: Below,
     /// Whether the value may hold a password. Viewers then see [`HIDDEN`], and no message quotes the value.
     pub is_secret: bool,
     pub deployer: Allowed<S>,
@@ -61,29 +60,6 @@ pub enum Flag {
     None,
 }
 
-/// The feature that a setting needs, and its treatment while the cluster's level lacks that feature.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Below {
-    /// The setting has no typed field, and works at every level.
-    Works,
-    /// The label is stored, and takes effect when the level rises.
-    Waits(Feature),
-    /// As `Waits`, with a warning. Only the answers about services have a place for warnings.
-    Warns(Feature),
-    /// A new value is refused. A label that an older release has stored does not block updates.
-    RefusedIfNew(Feature, OldLabel),
-    /// Every spec with the setting is refused, because ignoring the setting would do harm.
-    Refused(Feature, OldLabel),
-}
-
-/// The treatment of a label that an older release has stored, when the level rises.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OldLabel {
-    Applied,
-    /// The label becomes `ignored.shoal.NAME`, so that an upgrade gives no privileges and replaces no tasks.
-    Renamed,
-}
-
 /// Settings that belong together.
 pub struct Group<S: 'static> {
     /// The heading of their flags in the help.
@@ -100,13 +76,7 @@ impl<S> Group<S> {
 impl<S: Extended> Extension<S> {
     /// Returns the lowest level at which the setting takes effect.
     pub fn level(&self) -> u32 {
-        match self.below {
-            Below::Works => FIRST_LEVEL,
-            Below::Waits(feature)
-            | Below::Warns(feature)
-            | Below::RefusedIfNew(feature, _)
-            | Below::Refused(feature, _) => feature.level(),
-        }
+        Below::of(self.label).level()
     }
 
     /// Returns a value of the setting as a message may quote it.

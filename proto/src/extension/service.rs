@@ -3,10 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use super::row::{Allowed, Below, Extended, Extension, Flag, Group, OldLabel, parse_duration};
+use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{backups, host, ports, routes};
 use crate::job::{Missed, Overlap};
-use crate::level::Feature;
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
 
 pub const DNS_TASKS: &str = "shoal.dns-tasks";
@@ -51,7 +50,6 @@ const STORAGE: Group<ServiceSpec> = Group {
         values: "follow, preferred, required or none",
         default: "that of the cluster, but preferred for several replicas",
         example: "required",
-        below: Below::Warns(Feature::VolumeAffinity),
         is_secret: false,
         deployer: Allowed::Any,
         set: set_volume_affinity,
@@ -68,7 +66,6 @@ const NAMES: Group<ServiceSpec> = Group {
         values: "healthy or all",
         default: "healthy",
         example: "all",
-        below: Below::Waits(Feature::Growth),
         is_secret: false,
         deployer: Allowed::Any,
         set: set_dns_tasks,
@@ -86,7 +83,6 @@ const UPDATES: Group<ServiceSpec> = Group {
             values: "a number of tasks, or 0 for none",
             default: "0",
             example: "1",
-            below: Below::RefusedIfNew(Feature::Rollouts, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_canaries,
@@ -99,7 +95,6 @@ const UPDATES: Group<ServiceSpec> = Group {
             values: "auto or manual",
             default: "manual",
             example: "auto",
-            below: Below::RefusedIfNew(Feature::Rollouts, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_rebalances,
@@ -113,7 +108,6 @@ const UPDATES: Group<ServiceSpec> = Group {
             values: "auto or never",
             default: "auto",
             example: "never",
-            below: Below::Waits(Feature::Listening),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_wait_for_port,
@@ -126,7 +120,6 @@ const UPDATES: Group<ServiceSpec> = Group {
             values: "a duration from 0s to 5m",
             default: "0s",
             example: "20s",
-            below: Below::RefusedIfNew(Feature::StopDelay, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_stop_delay,
@@ -145,7 +138,6 @@ const JOBS: Group<ServiceSpec> = Group {
             values: "a cron expression",
             default: "none",
             example: "0 3 * * *",
-            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_schedule,
@@ -158,7 +150,6 @@ const JOBS: Group<ServiceSpec> = Group {
             values: "a time zone such as Europe/Berlin",
             default: "UTC",
             example: "Europe/Berlin",
-            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_schedule_time_zone,
@@ -171,7 +162,6 @@ const JOBS: Group<ServiceSpec> = Group {
             values: "skip, queue or replace",
             default: "skip",
             example: "queue",
-            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_schedule_overlap,
@@ -184,7 +174,6 @@ const JOBS: Group<ServiceSpec> = Group {
             values: "run or skip",
             default: "run",
             example: "skip",
-            below: Below::Refused(Feature::Jobs, OldLabel::Applied),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_schedule_missed,
@@ -197,7 +186,6 @@ const JOBS: Group<ServiceSpec> = Group {
             values: "a duration of at least 1s",
             default: "none",
             example: "2h",
-            below: Below::RefusedIfNew(Feature::Problems, OldLabel::Renamed),
             is_secret: false,
             deployer: Allowed::Any,
             set: set_job_timeout,

@@ -43,6 +43,13 @@ pub struct NetworkSpec {
     pub ipam: Vec<IpamConfig>,
 }
 
+impl NetworkSpec {
+    pub fn has_encryption_option(&self) -> bool {
+        let value = self.driver_options.get(crate::encryption::OPTION);
+        value.is_some_and(|value| value != "false")
+    }
+}
+
 /// One subnet requested by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]

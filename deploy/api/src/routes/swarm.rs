@@ -76,7 +76,6 @@ fn images_json(images: &[NeededImage]) -> serde_json::Value {
 
 pub(super) async fn needed_images(context: Arc<Context>, _: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    images::check_level(&cluster)?;
     json(&images_json(&images::needed(&cluster)))
 }
 

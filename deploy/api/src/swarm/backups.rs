@@ -15,7 +15,6 @@ use shoal_operations::backups::{self, Backups, Reporter, Selection};
 use shoal_proto::backup::{BackupRequest, Chore};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::RegistryAuth;
 use shoal_proto::time::Timestamp;
 
@@ -27,13 +26,6 @@ use crate::request::Request;
 use crate::response::{Answer, Response, empty, json, stream};
 
 const LINES: &str = "application/x-ndjson";
-
-/// Checks the level here, because an older leader could not even decode the request.
-pub(super) async fn open(context: &Context) -> Result<Cluster, ApiError> {
-    let cluster = Cluster::open(context).await?;
-    cluster.require(Feature::Backups, "backing up volumes")?;
-    Ok(cluster)
-}
 
 fn line(value: &impl Serialize) -> Result<Bytes, Failure> {
     let mut line = serde_json::to_vec(value).map_err(|error| Failure::internal(&error))?;
@@ -78,12 +70,12 @@ pub(super) fn time(request: &Request) -> Result<Option<Timestamp>, ApiError> {
 }
 
 pub(crate) async fn list_targets(context: Arc<Context>, _: Request) -> Answer {
-    json(&backups::list_targets(&*open(&context).await?))
+    json(&backups::list_targets(&*Cluster::open(&context).await?))
 }
 
 pub(crate) async fn add_target(context: Arc<Context>, mut request: Request) -> Answer {
     let wanted: NewBackupTarget = request.json().await?;
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let node = match wanted.node.as_str() {
         "" => None,
         name => Some(find::node(&cluster, name)?.id),
@@ -101,8 +93,7 @@ pub(crate) async fn add_target(context: Arc<Context>, mut request: Request) -> A
 
 pub(crate) async fn change_password(context: Arc<Context>, mut request: Request) -> Answer {
     let wanted: NewBackupPassword = request.json().await?;
-    let cluster = open(&context).await?;
-    cluster.require(Feature::PasswordChanges, "changing a target's password")?;
+    let cluster = Cluster::open(&context).await?;
     let name = request.id().to_owned();
     Ok(reporting(|reporter| async move {
         let backups = &context.operations.backups;
@@ -113,7 +104,7 @@ pub(crate) async fn change_password(context: Arc<Context>, mut request: Request)
 }
 
 pub(crate) async fn remove_target(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let name = request.id().to_owned();
     let mut targets = backups::list_targets(&cluster).into_iter();
     let used = targets.find(|target| target.name == name && !target.services.is_empty());
@@ -140,26 +131,26 @@ fn run(context: Arc<Context>, cluster: Cluster, subjects: Vec<Subject>) -> Respo
 }
 
 pub(crate) async fn run_service(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let id = find::service(&cluster, request.id())?.id;
     let subjects = Backups::subjects_of_service(&cluster, &request.caller, id)?;
     Ok(run(context, cluster, subjects))
 }
 
 pub(crate) async fn run_target(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let subjects = Backups::subjects_of_target(&cluster, request.id(), Chore::Backup)?;
     Ok(run(context, cluster, subjects))
 }
 
 pub(crate) async fn prune(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let subjects = Backups::subjects_of_target(&cluster, request.id(), Chore::Prune)?;
     Ok(run(context, cluster, subjects))
 }
 
 pub(crate) async fn check(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let name = request.id().to_owned();
     let reads_data = request.query.flag("readData");
     Ok(reporting(|reporter| async move {
@@ -171,7 +162,7 @@ pub(crate) async fn check(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let selection = Selection {
         target: request.query.text("target").to_owned(),
         name: request.query.text("name").to_owned(),
@@ -215,7 +206,7 @@ pub(crate) async fn restore_site(context: Arc<Context>, mut request: Request) ->
 }
 
 pub(crate) async fn restore_awaited(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let until = time(&request)?;
     Ok(reporting(|reporter| async move {
         let backups = &context.operations.backups;
@@ -226,7 +217,7 @@ pub(crate) async fn restore_awaited(context: Arc<Context>, request: Request) -> 
 }
 
 pub(crate) async fn confirm(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let backups = &context.operations.backups;
     backups
         .confirm(cluster.manager(), request.query.flag("force"))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use shoal_manager_core::services::validate::cluster_level;
+use shoal_manager_core::store::old::specs;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
@@ -80,7 +80,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     hide::restore_cluster(&mut body, convert::cluster_spec_json(object))?;
     let ca = convert::ca_config(&body.ca_config, &object.spec)?;
     let spec = convert::cluster_spec(body, &object.spec)?;
-    cluster_level(&spec, &cluster)?;
+    specs::check_cluster(&spec, &cluster)?;
 
     let root = cluster.manager().prepare_root(&ca).await?;
     let change = ControlRequest::UpdateCluster {

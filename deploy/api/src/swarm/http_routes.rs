@@ -8,7 +8,6 @@ use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
 use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::route::{Route, parse_host};
 use shoal_proto::time::Timestamp;
@@ -128,7 +127,6 @@ fn only_certificates(pem: &str) -> String {
 pub(crate) async fn retry(context: Arc<Context>, request: Request) -> Answer {
     let host = parse_host(request.id()).map_err(ApiError::invalid)?;
     let cluster = Cluster::open(&context).await?;
-    cluster.require(Feature::Routes, "a route")?;
     if cluster.routes_of_host(&host).next().is_none() {
         return Err(ApiError::not_found(format!("no route has the host {host}")));
     }

@@ -6,7 +6,6 @@ use shoal_manager_core::report::health::JobTrouble;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::job::RunState;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::task_state::TaskState;
 
@@ -21,12 +20,6 @@ use crate::response::{Response, json};
 pub(crate) async fn run(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let cluster = Cluster::open(&context).await?;
     let id = find::service(&cluster, request.id())?.id;
-    // An older leader could not decode the request.
-    if !cluster.allows(Feature::Jobs) {
-        return Err(ApiError::invalid(
-            "jobs are available only after all managers are upgraded",
-        ));
-    }
 
     let replace = request.query.flag("replace");
     match cluster

@@ -6,7 +6,6 @@ use http::StatusCode;
 use shoal_manager::ca::rotation::awaited_nodes;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{LimitedToken, TokenSpec};
 
 use super::access::Cluster;
@@ -64,7 +63,6 @@ pub(crate) async fn list_tokens(context: Arc<Context>, _: Request) -> Answer {
 
 pub(crate) async fn remove_token(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    cluster.require(Feature::LimitedTokens, "a limited join token")?;
     let removal = ControlRequest::RemoveJoinToken(request.id().to_owned());
     cluster.submit(&request.caller, removal).await?;
     Ok(no_content())

@@ -10,7 +10,6 @@ use shoal_proto::backup::Hidden;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ProblemId;
-use shoal_proto::level::Feature;
 use shoal_proto::problem::{Kind, Problem, ProblemRequest};
 use shoal_proto::receiver::{Receiver, ReceiverRequest};
 use shoal_proto::time::Timestamp;
@@ -62,7 +61,6 @@ pub(crate) async fn mute(context: Arc<Context>, request: Request) -> Answer {
     let seconds =
         seconds.ok_or_else(|| ApiError::invalid("a mute needs a time of up to a year"))?;
     let cluster = Cluster::open(&context).await?;
-    cluster.require(Feature::Problems, "muting a problem")?;
 
     // A muted problem has a record even while it is absent.
     let key = request.query.text("id");
@@ -146,7 +144,6 @@ pub(crate) async fn remove_receiver(context: Arc<Context>, request: Request) -> 
 
 async fn submit(context: &Context, request: &Request, change: ReceiverRequest) -> Answer {
     let cluster = Cluster::open(context).await?;
-    cluster.require(Feature::Problems, "a receiver")?;
     let change = ControlRequest::Receivers(change);
     cluster.submit(&request.caller, change).await?;
     Ok(no_content())

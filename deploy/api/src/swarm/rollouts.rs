@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use shoal_manager_core::control::check_rollouts;
 use shoal_manager_core::services::revision;
 use shoal_manager_core::slot::drain::{Step, awaited_volumes, progress};
 use shoal_operations::rights::ownership::stack_of;
@@ -11,7 +10,6 @@ use shoal_operations::volumes::drain::is_stuck;
 use shoal_operations::volumes::{Measurements, Sizes};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::duration;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::rollout::{Revision, Steering};
 use shoal_proto::spec::{Availability, ServiceSpec};
@@ -24,15 +22,8 @@ use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Answer, empty, json};
 
-/// Checks the level here, because an older leader could not even decode the request.
-async fn open(context: &Context) -> Result<Cluster, ApiError> {
-    let cluster = Cluster::open(context).await?;
-    check_rollouts(&cluster)?;
-    Ok(cluster)
-}
-
 async fn steer(context: &Context, request: Request, steering: Steering) -> Answer {
-    let cluster = open(context).await?;
+    let cluster = Cluster::open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
     let change = ControlRequest::SteerService { id, steering };
     cluster.submit(&request.caller, change).await?;
@@ -68,7 +59,7 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
 }
 
 pub(crate) async fn rebalance_status(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let service = find::service(&cluster, request.id())?;
     let last = service.rebalance.clone().unwrap_or_default();
     json(&model::RebalanceStatus {
@@ -79,7 +70,7 @@ pub(crate) async fn rebalance_status(context: Arc<Context>, request: Request) ->
 }
 
 pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let service = find::service(&cluster, request.id())?;
     let stack = stack_of(&service.spec.labels);
     let shown = |record: &Revision, spec: &ServiceSpec| model::Revision {
@@ -122,10 +113,7 @@ pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
     };
     let deadline = request.query.get("deadline").map(parse).transpose()?;
     let keeps_volumes = request.query.flag("keep-volumes");
-    let cluster = open(&context).await?;
-    if keeps_volumes {
-        cluster.require(Feature::Volumes, "keeping volumes in a drain")?;
-    }
+    let cluster = Cluster::open(&context).await?;
 
     let id = find::node(&cluster, request.id())?.id;
     cluster
@@ -142,7 +130,7 @@ pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let node = find::node(&cluster, request.id())?;
     if node.spec.availability != Availability::Drain {
         return json(&model::DrainStatus::default());

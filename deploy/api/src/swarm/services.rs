@@ -7,15 +7,13 @@ use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::report::health::TaskCounts;
-use shoal_manager_core::services::validate::service_level;
 use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::store::newer::Restrict;
+use shoal_manager_core::store::old::specs;
 use shoal_operations::admission::Digests;
 use shoal_operations::rights::inherits_login;
 use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -135,9 +133,7 @@ pub(super) fn converted(
     hide::restore_service(caller, &mut spec, present)?;
     name_local_networks(context, resolve, &mut spec)?;
     let mut spec = convert::service_spec(spec, resolve)?;
-    service_level(&spec, own, store)?;
-    // A stack stores the spec as it is, so the settings that are newer than stacks wait in their labels.
-    spec.restrict(store.level().max(Feature::Stacks.level()));
+    specs::admit_service(&mut spec, own, store)?;
     Ok(spec)
 }
 
@@ -226,8 +222,6 @@ pub(crate) async fn import(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = Cluster::open(&context).await?;
     let body: model::ServiceImport = request.json_without_nulls().await?;
     request.record.name_object(&body.spec.name);
-    // An older leader could not decode the request.
-    cluster.require(Feature::EndedTasks, "the import of ended tasks")?;
 
     let mut ended = Vec::new();
     for task in body.ended_tasks {

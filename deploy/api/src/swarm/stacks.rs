@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::blocking;
-use shoal_manager_core::control::stack::{check_level, not_found, preview};
+use shoal_manager_core::control::stack::{not_found, preview};
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
@@ -27,12 +27,6 @@ use crate::response::{Answer, json};
 /// Longest time that a request waits for news of a stack.
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
-async fn open(context: &Context) -> Result<Cluster, ApiError> {
-    let cluster = Cluster::open(context).await?;
-    check_level(&cluster)?;
-    Ok(cluster)
-}
-
 fn accepted(response: ControlResponse) -> Answer {
     match response {
         ControlResponse::Stack { revision, warnings } => {
@@ -43,13 +37,13 @@ fn accepted(response: ControlResponse) -> Answer {
 }
 
 pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let admitted = request::read(&context, &cluster, &mut request).await?;
     accepted(admitted.send().await?)
 }
 
 pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let admitted = request::read(&context, &cluster, &mut request).await?;
     let (wanted, warnings) = admitted.into_stack()?;
 
@@ -76,14 +70,14 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     };
     let to = request.query.get("to").map(parse).transpose()?;
     let name = request.id().to_owned();
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let change = ControlRequest::RollbackStack { name, to };
     accepted(cluster.submit(&request.caller, change).await?)
 }
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let name = request.id().to_owned();
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let change = ControlRequest::RemoveStack(name);
     accepted(cluster.submit(&request.caller, change).await?)
 }
@@ -115,7 +109,7 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let name = request.id();
     let has_services = cluster.stack_services(name).next().is_some();
     match cluster.stack_by_name(name) {

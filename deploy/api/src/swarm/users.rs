@@ -6,7 +6,6 @@ use std::sync::Arc;
 use http::StatusCode;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{User, UserRole, UserSpec};
 use shoal_proto::route::parse_host;
 
@@ -110,8 +109,6 @@ pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
 pub(crate) async fn change_hosts(context: Arc<Context>, mut request: Request) -> Answer {
     let change: model::RouteHostsChange = request.json_without_nulls().await?;
     let cluster = Cluster::open(&context).await?;
-    // A leader of an older release could not read the request.
-    cluster.require(Feature::Routes, "a host for routes")?;
 
     let name = request.id();
     let users = &cluster.cluster().ok_or_else(no_cluster)?.users;
@@ -143,7 +140,6 @@ fn changed_hosts(
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    cluster.require(Feature::Users, "a user")?;
 
     let name = request.id().to_owned();
 

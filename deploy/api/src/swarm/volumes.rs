@@ -14,7 +14,6 @@ use shoal_operations::volumes::{Measurements, Sizes, drain};
 use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
 
 use super::access::Cluster;
@@ -27,13 +26,6 @@ use selection::Selection;
 
 /// Time for which a move waits for the sizes of its volumes.
 const HEAD_START: Duration = Duration::from_millis(50);
-
-/// Checks the level here, because an older leader could not even decode the request.
-async fn open(context: &Context) -> Result<Cluster, ApiError> {
-    let cluster = Cluster::open(context).await?;
-    cluster.require(Feature::Volumes, "managing the volumes of all nodes")?;
-    Ok(cluster)
-}
 
 fn named(
     cluster: &Cluster,
@@ -58,7 +50,7 @@ async fn submit(cluster: &Cluster, request: Request, change: ControlRequest) -> 
 }
 
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let selection = Selection::new(&cluster, request.query.filters()?)?;
     let sizes = match (request.query.flag("copies"), request.query.flag("size")) {
         (true, _) => Sizes::OfAllNodes,
@@ -77,7 +69,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let found = [named(&cluster, &request, |_| true)?];
     let measured = Measurements::take(cluster.manager(), &found, Sizes::OfVolumes).await;
     json(&measured.show(&cluster, &found[0]))
@@ -85,7 +77,7 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
 
 /// Answers with all volumes that move together, as they were before the request.
 pub(crate) async fn begin_move(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let to = node_in(&cluster, &request, "to")?;
     let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
     let id = named(&cluster, &request, is_used)?.id;
@@ -104,27 +96,27 @@ pub(crate) async fn begin_move(context: Arc<Context>, request: Request) -> Answe
 }
 
 pub(crate) async fn cancel_move(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let id = named(&cluster, &request, |volume| volume.moving.is_some())?.id;
     submit(&cluster, request, ControlRequest::CancelVolumeMove(id)).await
 }
 
 pub(crate) async fn choose(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let name = request.id().to_owned();
     let node = node_in(&cluster, &request, "node")?;
     submit(&cluster, request, ControlRequest::UseVolume { name, node }).await
 }
 
 pub(crate) async fn forget(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let id = named(&cluster, &request, |_| true)?.id;
     submit(&cluster, request, ControlRequest::ForgetVolume(id)).await
 }
 
 /// The parameter `with` names further volumes of the same backup, with commas between them.
 pub(crate) async fn restore(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = backups::open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let query = &request.query;
     let find_volume = |name: &str| {
         if cluster.volumes_named(name).next().is_some() {
@@ -174,7 +166,7 @@ fn optional_node(
 }
 
 pub(crate) async fn standby(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = backups::open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let volume = named(&cluster, &request, |volume| !volume.standbys.is_empty())?;
     json(&promotion(
         &cluster,
@@ -184,7 +176,7 @@ pub(crate) async fn standby(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn promote(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = backups::open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let missing = || ApiError::invalid("the parameter \"at\" must name the time of the copy");
     let promotion = BackupRequest::Promote {
         id: named(&cluster, &request, |volume| !volume.standbys.is_empty())?.id,
@@ -195,7 +187,7 @@ pub(crate) async fn promote(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(crate) async fn of_node(context: Arc<Context>, request: Request) -> Answer {
-    let cluster = open(&context).await?;
+    let cluster = Cluster::open(&context).await?;
     let node = find::node(&cluster, request.id())?.id;
     json(&drain::outlook(cluster.manager(), &cluster, node).await)
 }

@@ -2,38 +2,26 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::ClusterSpec;
 
-/// Returns the unlock key for a cluster of this level that gets the settings `spec`. `present` is its key
+/// Returns the unlock key for a cluster that gets the settings `spec`. `present` is its key
 /// so far. A cluster without autolock has the empty key.
 pub fn next_key(
     present: &str,
     spec: &ClusterSpec,
     rotates: bool,
-    level: u32,
     ids: &mut dyn IdSource,
-) -> Result<String, Failure> {
+) -> String {
     // As in dockerd, a rotation without autolock has no effect. Some SDKs ask for all rotations at once.
     if !spec.auto_lock_managers {
-        return Ok(String::new());
+        return String::new();
     }
     if !present.is_empty() && !rotates {
-        return Ok(present.to_owned());
+        return present.to_owned();
     }
-    if !Feature::Autolock.is_in(level) {
-        return Err(Failure::conflict(
-            "autolock is not available until all managers are upgraded",
-        ));
-    }
-
     let bits = [ids.next_bits().to_be_bytes(), ids.next_bits().to_be_bytes()];
-    Ok(format!(
-        "SWMKEY-1-{}",
-        STANDARD_NO_PAD.encode(bits.concat())
-    ))
+    format!("SWMKEY-1-{}", STANDARD_NO_PAD.encode(bits.concat()))
 }
 
 #[cfg(test)]
@@ -52,18 +40,10 @@ mod tests {
     #[test]
     fn the_key_changes_only_on_request() {
         let ids = &mut SequentialIds::default();
-        let first = next_key("", &spec(true), false, 3, ids).unwrap();
+        let first = next_key("", &spec(true), false, ids);
         assert_eq!(first.strip_prefix("SWMKEY-1-").map(str::len), Some(43));
-        assert_eq!(next_key(&first, &spec(true), false, 3, ids).unwrap(), first);
-        assert_ne!(next_key(&first, &spec(true), true, 3, ids).unwrap(), first);
-        assert_eq!(next_key(&first, &spec(false), true, 3, ids).unwrap(), "");
-    }
-
-    #[test]
-    fn a_cluster_with_older_managers_refuses_autolock() {
-        let ids = &mut SequentialIds::default();
-        let refused = next_key("", &spec(true), false, 2, ids).unwrap_err();
-        assert!(refused.message.contains("autolock"), "{refused}");
-        assert_eq!(next_key("", &spec(false), false, 2, ids).unwrap(), "");
+        assert_eq!(next_key(&first, &spec(true), false, ids), first);
+        assert_ne!(next_key(&first, &spec(true), true, ids), first);
+        assert_eq!(next_key(&first, &spec(false), true, ids), "");
     }
 }

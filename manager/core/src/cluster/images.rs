@@ -11,24 +11,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::image::{CopyState, DigestSource, KeptImage};
-use shoal_proto::level::Feature;
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{NodeRole, ServiceSpec};
 
 use crate::store::Store;
-
-/// Fails unless all managers know tags and kept images.
-pub fn check_level(store: &Store) -> Result<(), Failure> {
-    if store.allows(Feature::ClusterImages) {
-        return Ok(());
-    }
-    Err(Failure::conflict(
-        "the cluster does not track images until all managers are upgraded",
-    ))
-}
 
 /// Returns the images of all services and of their rollbacks, each with the specs that name it.
 pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {

@@ -2,7 +2,6 @@
 
 use shoal_proto::backup::{BackupRequest, Hidden, Location, PasswordStep, Target};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 
@@ -18,7 +17,6 @@ pub(super) fn plan(
     request: &BackupRequest,
     now: Timestamp,
 ) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Backups, "backing up volumes")?;
     match request {
         BackupRequest::PutTarget { name, target } => put_target(store, name, target),
         BackupRequest::RemoveTarget(name) => remove_target(store, name),

@@ -3,7 +3,6 @@
 use shoal_proto::certificate::{Certificate, CertificateRequest, RouteKeys};
 use shoal_proto::error::Failure;
 use shoal_proto::id::CertificateId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Cluster;
 use shoal_proto::route::parse_host;
 use shoal_proto::time::Timestamp;
@@ -17,7 +16,6 @@ pub(super) fn plan(
     request: &CertificateRequest,
     now: Timestamp,
 ) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Routes, "routes")?;
     Ok(match request {
         CertificateRequest::StoreKeys(keys) => vec![store_keys(store, keys)?],
         CertificateRequest::Store(record) if record.meta.version == 0 => {

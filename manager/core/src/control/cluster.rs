@@ -12,6 +12,7 @@ use crate::cluster::autolock;
 use crate::services::validate;
 use crate::store::Store;
 use crate::store::change::Change;
+use crate::store::old::specs;
 
 pub(super) fn update(
     store: &Store,
@@ -34,7 +35,7 @@ pub(super) fn update(
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
-    validate::cluster_level(spec, store)?;
+    specs::check_cluster(spec, store)?;
     crate::cluster::privileges::check_cluster(spec, store)?;
     crate::network::encryption::check_cluster(spec.encryption, store)?;
     let mut updated = Cluster::clone(cluster);
@@ -43,7 +44,7 @@ pub(super) fn update(
         .longest_cert_expiry
         .max(cluster.spec.node_cert_expiry);
     if let Some(root) = root {
-        aim_at(store, &mut updated.root_ca, root)?;
+        aim_at(store, &mut updated.root_ca, root);
     }
     if *rotate_worker_token {
         updated.root_ca.worker_token = rotated(&cluster.root_ca.worker_token, ids);
@@ -52,13 +53,7 @@ pub(super) fn update(
         updated.root_ca.manager_token = rotated(&cluster.root_ca.manager_token, ids);
     }
 
-    updated.unlock_key = autolock::next_key(
-        &cluster.unlock_key,
-        spec,
-        *rotate_unlock_key,
-        store.level(),
-        ids,
-    )?;
+    updated.unlock_key = autolock::next_key(&cluster.unlock_key, spec, *rotate_unlock_key, ids);
     let id = cluster.id;
     Ok(one(Change::update(updated), Reply::Cluster(id)))
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use shoal_proto::control::EndedTask;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{RestartTrack, Service, Task, TaskStatus};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -30,7 +29,6 @@ pub(super) fn service(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    store.require(Feature::EndedTasks, "the import of ended tasks")?;
     let (mut service, reply) = new_service(store, spec, ids, now)?;
     if service.spec.mode.is_job() {
         job::mark_imported(&mut service);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use shoal_proto::autoscale::Step;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::rollout::{Comparison, Hold, Verdict};
 use shoal_proto::spec::ServiceMode;
@@ -20,10 +19,9 @@ use crate::store::Store;
 use crate::store::change::Change;
 
 /// Returns `None` if the service is gone, or if the store may be an old backup.
-fn find(store: &Store, id: ServiceId) -> Result<Option<&Arc<Service>>, Failure> {
-    store.require(Feature::Routes, "deciding by the load")?;
+fn find(store: &Store, id: ServiceId) -> Option<&Arc<Service>> {
     let found = store.service(id);
-    Ok(found.filter(|service| !service.pending_delete && !store.is_unconfirmed()))
+    found.filter(|service| !service.pending_delete && !store.is_unconfirmed())
 }
 
 pub(super) fn judge(
@@ -33,20 +31,20 @@ pub(super) fn judge(
     verdict: Verdict,
     seen: Comparison,
     now: Timestamp,
-) -> Result<Vec<Change>, Failure> {
+) -> Vec<Change> {
     let is_current = |one: &&Arc<Service>| one.spec_version == spec_version && awaits_verdict(one);
-    let Some(service) = find(store, id)?.filter(is_current) else {
-        return Ok(Vec::new());
+    let Some(service) = find(store, id).filter(is_current) else {
+        return Vec::new();
     };
 
     let mut judged = match verdict {
         Verdict::RollBack => roll_back(store, service, seen, now),
-        _ if hold(service) != Some(Hold::Canary) => return Ok(Vec::new()),
+        _ if hold(service) != Some(Hold::Canary) => return Vec::new(),
         Verdict::Promote => promote(store, service, seen, now),
         Verdict::Wait => wait(service, seen),
     };
     status_of(&mut judged).comparison = Some(seen);
-    Ok(vec![Change::update(judged)])
+    vec![Change::update(judged)]
 }
 
 fn status_of(service: &mut Service) -> &mut UpdateStatus {
@@ -94,7 +92,7 @@ pub(super) fn autoscale(
     step: &Step,
     now: Timestamp,
 ) -> Result<Vec<Change>, Failure> {
-    let Some(service) = find(store, id)?.filter(|service| fits(service, step)) else {
+    let Some(service) = find(store, id).filter(|service| fits(service, step)) else {
         return Ok(Vec::new());
     };
 

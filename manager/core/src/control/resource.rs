@@ -92,7 +92,6 @@ pub(super) fn add_subnets(
     id: NetworkId,
     subnets: &[Ipv4Net],
 ) -> Result<Planned, Failure> {
-    store.require(shoal_proto::level::Feature::Growth, "a further subnet")?;
     let network = store.network(id).filter(|network| !network.pending_delete);
     let network = network.ok_or_else(|| Failure::not_found(format!("network {id} not found")))?;
 

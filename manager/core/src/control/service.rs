@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET};
-use shoal_proto::extension::{Below, Extended, VOLUME_AFFINITY, misplaced};
+use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::{
-    MountKind, RegistryAuth, ServiceMode, ServiceSpec, UpdateOrder, VolumeAffinity,
-};
+use shoal_proto::spec::{MountKind, ServiceMode, ServiceSpec, UpdateOrder, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
@@ -21,40 +19,30 @@ use crate::services::revision::{self, Rollback};
 use crate::services::validate;
 use crate::store::change::Change;
 use crate::store::constraint::{platform_fits, platform_names};
+use crate::store::old::specs;
 use crate::store::{Store, host_ports};
 
-/// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
-/// first level would drop registry credentials, and the stores would differ.
+/// Returns the spec as the cluster stores it, and the warnings for the user.
 pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
-    let mut spec = spec.clone();
-    let mut warnings = validate::service_warnings(&spec);
-    warnings.extend(host_network_warnings(store, &spec));
-    warnings.extend(crate::volumes::sharers::parting_warnings(store, &spec));
-    warnings.extend(macvlan_warning(store, &spec));
-    warnings.extend(platform_warning(store, &spec));
-    warnings.extend(overlap_warning(&spec).or_else(|| second_writer_warning(&spec)));
+    let mut warnings = validate::service_warnings(spec);
+    warnings.extend(host_network_warnings(store, spec));
+    if store.allows(Feature::Volumes) {
+        warnings.extend(crate::volumes::sharers::parting_warnings(store, spec));
+    }
+    warnings.extend(macvlan_warning(store, spec));
+    warnings.extend(platform_warning(store, spec));
+    warnings.extend(overlap_warning(spec).or_else(|| second_writer_warning(spec)));
     if spec.autoscale.target.is_some() && spec.autoscale.bounds.is_none() {
         warnings.push(format!(
             "{AUTOSCALE_TARGET} has no effect without {AUTOSCALE}"
         ));
     }
-    warnings.extend(crate::network::certificates::warnings(store, &spec));
+    warnings.extend(crate::network::certificates::warnings(store, spec));
     warnings.extend(spec.unknown_extensions());
     warnings.extend(misplaced(&spec.task.container.labels).map(|(_, warning)| warning));
-    for row in ServiceSpec::extensions_above(store.level()) {
-        if matches!(row.below, Below::Warns(_)) && row.is_set(&spec) {
-            let label = row.label;
-            warnings.push(format!(
-                "{label} has no effect until all managers are upgraded"
-            ));
-        }
-    }
-    spec.reset_extensions_above(store.level());
-    if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
-        Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
-        warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
-             --with-registry-auth then".to_owned());
-    }
+
+    let (spec, dropped) = specs::storable(spec, store);
+    warnings.extend(dropped);
     (spec, warnings)
 }
 

@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::control::StackRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::stack::StackSpec;
 use shoal_proto::time::Timestamp;
@@ -43,11 +42,6 @@ pub struct Preview {
     pub warnings: Vec<String>,
     /// The store in which all services have their new specs.
     pub after: Store,
-}
-
-/// Refuses stacks below their level. The API asks too, because an older leader could not even decode the request.
-pub fn check_level(store: &Store) -> Result<(), Failure> {
-    store.require(Feature::Stacks, "a stack")
 }
 
 pub fn not_found(name: &str) -> Failure {
@@ -103,7 +97,6 @@ fn prepare(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<(Batch, Begun), Failure> {
-    check_level(store)?;
     check_names(request)?;
 
     let mut batch = Batch::new(store, &request.name, now);
@@ -226,7 +219,6 @@ pub(super) fn roll_back(
 
 /// Removes a stack, also one of `docker stack deploy`. A member that others use stays, with a warning.
 pub(super) fn remove(store: &Store, name: &str, now: Timestamp) -> Result<Planned, Failure> {
-    check_level(store)?;
     let mut batch = Batch::new(store, name, now);
     if let Some(stack) = store.stack_by_name(name) {
         // If the deployment creates a service meanwhile, the request is planned again and removes that one, too.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Service, UpdateState, UpdateStatus};
 use shoal_proto::rollout::{Drain, Hold, Rebalance, Steering};
 use shoal_proto::spec::{Availability, ServiceMode};
@@ -18,16 +17,6 @@ use crate::slot::direction::{canaries, is_going_back};
 use crate::store::Store;
 use crate::store::change::Change;
 
-/// Fails unless all managers know the requests of this module, and keep the history of services.
-pub fn check_rollouts(store: &Store) -> Result<(), Failure> {
-    if store.allows(Feature::Rollouts) {
-        return Ok(());
-    }
-    Err(Failure::conflict(
-        "this command needs level 3 of the cluster: upgrade all managers",
-    ))
-}
-
 pub(super) fn drain(
     store: &Store,
     id: NodeId,
@@ -35,7 +24,6 @@ pub(super) fn drain(
     keeps_volumes: bool,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    check_rollouts(store)?;
     if deadline > Some(Drain::LONGEST_DEADLINE) {
         return Err(Failure::invalid(
             "invalid deadline: expected a duration from 0s to 24h",
@@ -48,12 +36,11 @@ pub(super) fn drain(
         drained.drain = Some(Drain {
             since: now,
             deadline,
-            is_deadline_set: store.allows(Feature::Volumes),
+            is_deadline_set: true,
             keeps_volumes,
         });
     }
     if keeps_volumes {
-        store.require(Feature::Volumes, "keeping the volumes on a drained node")?;
         drained.drain.get_or_insert_with(|| store.new_drain(now));
     }
     if let Some(drain) = &mut drained.drain {
@@ -68,7 +55,6 @@ pub(super) fn steer(
     steering: Steering,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    check_rollouts(store)?;
     let service = service::find(store, id)?;
     let with_status = |status| Service {
         // The user's command takes the place of the last verdict about the canaries.

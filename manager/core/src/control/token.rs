@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, LimitedToken, TokenSpec};
 use shoal_proto::spec::NodeSpec;
 use shoal_proto::time::Timestamp;
@@ -19,7 +18,6 @@ const TOKEN_LIMIT: usize = 250;
 const LABEL_LIMIT_BYTES: usize = 2048;
 
 fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
-    store.require(Feature::LimitedTokens, "a limited join token")?;
     let cluster = store.cluster().map(|cluster| Cluster::clone(cluster));
     cluster.ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))
 }

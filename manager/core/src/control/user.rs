@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
 use shoal_proto::route::parse_host;
 
@@ -49,12 +48,11 @@ fn check_stacks(spec: &UserSpec) -> Result<(), Failure> {
     }
 }
 
-fn check_hosts(store: &Store, spec: &UserSpec) -> Result<(), Failure> {
+fn check_hosts(spec: &UserSpec) -> Result<(), Failure> {
     if spec.hosts.is_empty() {
         return Ok(());
     }
 
-    store.require(Feature::Routes, "a host for routes")?;
     if spec.role != UserRole::Deployer {
         return Err(Failure::invalid(format!(
             "{} has the role {}: only a deployer is granted hosts",
@@ -89,7 +87,6 @@ fn position(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
 }
 
 fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
-    store.require(Feature::Users, "a user")?;
     let cluster = store.cluster().map(|cluster| Cluster::clone(cluster));
     cluster.ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))
 }
@@ -99,7 +96,7 @@ pub(super) fn create(store: &Store, user: &User, ca: &UserCa) -> Result<Planned,
     let name = &user.spec.name;
     check_name(name)?;
     check_stacks(&user.spec)?;
-    check_hosts(store, &user.spec)?;
+    check_hosts(&user.spec)?;
 
     if cluster.users.iter().any(|other| other.spec.name == *name) {
         return Err(Failure::conflict(format!("user {name} already exists")));
@@ -128,7 +125,7 @@ pub(super) fn grant_hosts(
     let index = position(&cluster, name)?;
     let spec = &mut cluster.users[index].spec;
     spec.hosts.clone_from(hosts);
-    check_hosts(store, spec)?;
+    check_hosts(spec)?;
     Ok(one(Change::update(cluster), Reply::Done))
 }
 
@@ -229,7 +226,7 @@ mod tests {
 
     #[test]
     fn only_named_hosts_need_the_level_of_routes() {
-        let mut world = World::with_level(0, Feature::Routes.level() - 1);
+        let mut world = World::with_level(0, shoal_proto::level::Feature::Routes.level() - 1);
         add(&mut world, "ci", Deployer, &["shop"], "").unwrap();
         assert_eq!(grant(&mut world, "ci", &[]), Ok(()));
         assert!(

@@ -7,12 +7,11 @@
 #[cfg(test)]
 mod tests;
 
-use shoal_proto::encryption::{EncryptionSpec, OPTION, TunnelSpec};
+use shoal_proto::encryption::{EncryptionSpec, TunnelSpec};
 use shoal_proto::error::Failure;
 use shoal_proto::extension::ENCRYPTION_PORT;
 use shoal_proto::id::NetworkId;
-use shoal_proto::level::Feature;
-use shoal_proto::object::{Network, Node};
+use shoal_proto::object::Network;
 use shoal_proto::spec::{NetworkSpec, Protocol};
 
 use crate::store::{Store, host_ports, ingress_ports};
@@ -22,14 +21,10 @@ pub(crate) fn settings(store: &Store) -> EncryptionSpec {
     cluster.map_or_else(EncryptionSpec::default, |one| one.spec.encryption)
 }
 
-fn has_option(spec: &NetworkSpec) -> bool {
-    let value = spec.driver_options.get(OPTION);
-    value.is_some_and(|value| value != "false")
-}
-
 /// Returns whether a network is encrypted, by its own option or by the cluster's setting.
 pub fn is_encrypted(store: &Store, network: &Network) -> bool {
-    network.spec.driver == "overlay" && (settings(store).covers_all || has_option(&network.spec))
+    network.spec.driver == "overlay"
+        && (settings(store).covers_all || network.spec.has_encryption_option())
 }
 
 /// Returns the settings of the tunnel that carries a network; `None` if the network is not encrypted.
@@ -44,16 +39,15 @@ pub(crate) fn admits(store: &Store, network: NetworkId, node: &Node) -> bool {
 
 /// Returns whether the cluster needs the port of the tunnel.
 pub(crate) fn is_in_use(store: &Store) -> bool {
-    settings(store).covers_all || store.networks().any(|one| has_option(&one.spec))
+    settings(store).covers_all || store.networks().any(|one| one.spec.has_encryption_option())
 }
 
 /// Fails if a new network asks for encryption that the cluster cannot give.
 pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
-    if !has_option(spec) {
+    if !spec.has_encryption_option() {
         return Ok(());
     }
 
-    store.require(Feature::Encryption, "an encrypted network")?;
     if spec.ingress {
         check_nodes(store, "the routing mesh")?;
     }

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Below, Extended, Extension, NODE_REMOVE_AFTER, OldLabel};
+use shoal_proto::extension::{Extended, Extension, NODE_REMOVE_AFTER};
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Cluster, Service};
+use shoal_proto::old::settings::{Below, OldLabel};
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
-use crate::services::validate;
 use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::newer::{FIRST_LEVEL, LEVEL, raise, restrict};
+use crate::store::old::specs;
 use crate::testing::{World, port, replicated, with_task};
 
 /// A kind of spec, of which the store has one.
@@ -33,7 +34,7 @@ impl Subject for ServiceSpec {
     }
 
     fn check(&self, store: &Store) -> Result<(), Failure> {
-        validate::service_level(self, store.services().next().map(AsRef::as_ref), store)
+        specs::check_service(self, store.services().next().map(AsRef::as_ref), store)
     }
 
     fn put(self, _: &Store) -> Change {
@@ -58,7 +59,7 @@ impl Subject for ClusterSpec {
     }
 
     fn check(&self, store: &Store) -> Result<(), Failure> {
-        validate::cluster_level(self, store)
+        specs::check_cluster(self, store)
     }
 
     fn put(self, store: &Store) -> Change {
@@ -84,11 +85,11 @@ fn take_through<S: Subject>(row: &Extension<S>, first: u32) {
     let with = |label: &str| S::labelled([(label.into(), row.example.into())].into());
     let parsed = with(label).with_extensions().unwrap();
     for other in S::extensions() {
-        let is_own = other.label == label && row.below != Below::Works;
+        let is_own = other.label == label && Below::of(label) != Below::Works;
         assert_eq!(other.is_set(&parsed), is_own, "{label}, {}", other.label);
     }
 
-    let (refuses_new, refuses_stored, old) = match row.below {
+    let (refuses_new, refuses_stored, old) = match Below::of(label) {
         Below::Refused(_, old) if first < row.level() => (true, true, old),
         Below::RefusedIfNew(_, old) if first < row.level() => (true, false, old),
         _ => (false, false, OldLabel::Applied),

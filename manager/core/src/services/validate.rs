@@ -4,7 +4,6 @@
 mod backups;
 mod container;
 mod host;
-mod level;
 mod network;
 mod node_local;
 mod requests;
@@ -21,7 +20,6 @@ use shoal_proto::spec::{ClusterSpec, ConfigSpec, NodeSpec, SecretSpec};
 
 use crate::store::Store;
 
-pub use level::{cluster_level, service_level};
 pub use network::{added_subnet, awaits_removal, network, network_removal};
 pub use service::{service, service_update, service_warnings};
 

@@ -9,8 +9,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::error::Failure;
-use shoal_proto::extension::{Extended, HOLD_LEVEL};
+use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Service};
@@ -39,21 +38,6 @@ impl Store {
     pub fn holds_level(&self) -> bool {
         self.cluster()
             .is_some_and(|cluster| cluster.spec.holds_level())
-    }
-
-    /// Fails unless the cluster [allows](Self::allows) a feature. `wish` names the user's request.
-    pub fn require(&self, feature: Feature, wish: &str) -> Result<(), Failure> {
-        if self.allows(feature) {
-            return Ok(());
-        }
-
-        let level = feature.level();
-        let mut message =
-            format!("{wish} needs level {level} of the cluster: upgrade all managers");
-        if self.holds_level() {
-            message = format!("{message}, and set {HOLD_LEVEL}=false");
-        }
-        Err(Failure::conflict(message))
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Origin;
@@ -17,7 +16,6 @@ use crate::store::constraint::all_match;
 
 /// Makes the data on a node the current one. Tasks that have to use it restart there.
 pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Volumes, "choosing a volume")?;
     let mut chosen = current_on(store, name, node)?;
     chosen.standing = Standing::Chosen;
     for user in chosen
@@ -132,7 +130,6 @@ fn take_users(store: &Store, other: &Volume, chosen: &mut Volume) -> Volume {
 
 /// Gives the data of a volume up. If tasks still use the volume, only the slots that have left it give it up.
 pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Volumes, "forgetting a volume")?;
     let volume = store
         .volume(id)
         .ok_or_else(|| Failure::not_found(format!("volume {id} not found")))?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Usage, Volume};
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -102,7 +101,7 @@ pub(crate) fn missed_by<'a>(store: &'a Store, spec: &ServiceSpec) -> Option<(&'a
 
 /// Returns a warning for each volume from which the constraints of a service keep it away.
 pub(crate) fn parting_warnings(store: &Store, spec: &ServiceSpec) -> Vec<String> {
-    let names = BTreeSet::from_iter(shared_names(spec).filter(|_| store.allows(Feature::Volumes)));
+    let names = BTreeSet::from_iter(shared_names(spec));
     names
         .into_iter()
         .filter_map(|name| parting_warning(store, spec, name))

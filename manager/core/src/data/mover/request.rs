@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{MoveCause, MovePhase, Volume, VolumeMove};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
@@ -69,7 +68,6 @@ pub fn group_of(store: &Store, id: VolumeId) -> Vec<Arc<Volume>> {
 }
 
 fn find(store: &Store, id: VolumeId) -> Result<(&str, Group<'_>), Failure> {
-    store.require(Feature::Volumes, "moving a volume")?;
     let unknown = || Failure::not_found(format!("volume {id} not found"));
     let volume = store.volume(id).ok_or_else(unknown)?;
     let mut groups = Group::all_on(store, volume.node, &Unplaced::of(store)).into_iter();

@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::problem::{Problem, ProblemRecord, ProblemRequest};
 use shoal_proto::receiver::Entry;
@@ -33,13 +32,8 @@ const GATHERING: Duration = Duration::from_secs(30);
 /// The type and the name of an object.
 type Object<'a> = (&'static str, &'a str);
 
-pub(crate) fn plan(
-    store: &Store,
-    request: &ProblemRequest,
-    now: Timestamp,
-) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Problems, "muting a problem")?;
-    Ok(match request {
+pub(crate) fn plan(store: &Store, request: &ProblemRequest, now: Timestamp) -> Vec<Change> {
+    match request {
         ProblemRequest::Observe(present) => observe(store, present, now),
         ProblemRequest::Mute { problem, until } => {
             let record = ProblemRecord {
@@ -48,7 +42,7 @@ pub(crate) fn plan(
             };
             Vec::from_iter(write(store, record, now))
         }
-    })
+    }
 }
 
 /// Returns the changes that follow from a look at all present problems; usually none.

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use shoal_proto::backup::Hidden;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::problem::Kind;
 use shoal_proto::receiver::{Entry, Form, Message, Outage, Receiver, ReceiverRequest, Refusal};
 use shoal_proto::time::Timestamp;
@@ -56,7 +55,6 @@ pub(crate) fn plan(
     request: &ReceiverRequest,
     now: Timestamp,
 ) -> Result<Vec<Change>, Failure> {
-    store.require(Feature::Problems, "a receiver")?;
     Ok(match request {
         ReceiverRequest::Add { name, url, form } => vec![add(store, name, url, *form, now)?],
         ReceiverRequest::Remove(name) => {

@@ -48,7 +48,6 @@ pub(crate) fn begin(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<Begun, Failure> {
-    store.require(Feature::Stacks, "a stack")?;
     let stored = store.stack_by_name(name).map(Arc::as_ref);
     let mut warnings = Vec::new();
     let mut stack = match target {

@@ -2,18 +2,12 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::host::{GPUS, LIMIT_BANDWIDTH};
-use shoal_proto::level::Feature;
 use shoal_proto::spec::{Gpus, Mount, ServiceSpec, is_plugin_name};
 
 use crate::cluster::privileges;
 use crate::store::Store;
 
 pub(super) fn check(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
-    // Below their level, the options are refused or stay without effect.
-    if !store.allows(Feature::HostOptions) {
-        return Ok(());
-    }
-
     let container = &spec.task.container;
     container.mounts.iter().try_for_each(mount)?;
     if let Some(name) = container

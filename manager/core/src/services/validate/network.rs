@@ -13,6 +13,7 @@ use super::{dns_name, size, subnets};
 use crate::network::allocator;
 use crate::slot::is_runnable;
 use crate::store::Store;
+use crate::store::old::specs;
 
 /// Name of the driver option that sets the MTU.
 const MTU: &str = "com.docker.network.driver.mtu";
@@ -20,8 +21,9 @@ const MTU: &str = "com.docker.network.driver.mtu";
 /// Validates the spec of a new network. The caller checks whether the name is free.
 pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     dns_name(&spec.name)?;
+    specs::check_network(spec, store)?;
     if let Some(local) = &spec.node_local {
-        super::node_local::check(spec, local, store)?;
+        super::node_local::check(spec, local)?;
         return size("network", spec);
     }
     if spec.driver != "overlay" {
@@ -34,7 +36,7 @@ pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     ingress(spec, store)?;
     options(spec)?;
     crate::network::encryption::check_network(spec, store)?;
-    subnets::several(spec, store)?;
+    subnets::several(spec)?;
     spec.ipam.iter().try_for_each(|one| ipam(one, store))?;
 
     let mut ipv4: Vec<_> = spec.ipam.iter().filter_map(|ipam| ipam.subnet).collect();

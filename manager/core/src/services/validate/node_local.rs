@@ -1,21 +1,10 @@
 //! Validates the networks of which each node creates its own instance.
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::{NODE_LOCAL_DRIVERS, NetworkSpec, NodeLocalSpec};
 
-use crate::store::Store;
-
-pub(super) fn check(
-    spec: &NetworkSpec,
-    local: &NodeLocalSpec,
-    store: &Store,
-) -> Result<(), Failure> {
+pub(super) fn check(spec: &NetworkSpec, local: &NodeLocalSpec) -> Result<(), Failure> {
     let driver = spec.driver.as_str();
-    store.require(
-        Feature::NodeLocalNetworks,
-        &format!("a {driver} network of the cluster"),
-    )?;
     if !NODE_LOCAL_DRIVERS.contains(&driver) {
         return Err(Failure::invalid(
             "only macvlan and bridge networks of the cluster can use --config-from",

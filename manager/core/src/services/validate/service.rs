@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::REBALANCE;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, Placement, PublishMode, ResourceAmount, ServiceMode, ServiceSpec,
@@ -18,6 +17,7 @@ use crate::network::hosts::cluster_ports;
 use crate::scheduler::is_spread_descriptor;
 use crate::services::job;
 use crate::store::constraint::Constraint;
+use crate::store::old::specs;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
 
 /// Largest number of slots in one service.
@@ -53,14 +53,11 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
         )));
     }
 
-    super::level::service_level(spec, own, store)?;
+    specs::check_service(spec, own, store)?;
     job::validate(spec)?;
     super::backups::check(spec, own, store)?;
     task(spec, store)?;
-    super::host::check(spec, store)?;
-    if own.is_none_or(|own| own.spec.task != spec.task) {
-        level(&spec.task, store)?;
-    }
+    super::host::check(&specs::storable(spec, store).0, store)?;
     rollouts(spec)?;
     super::requests::check(spec)?;
     update_config("update", spec.update.as_ref())?;
@@ -84,19 +81,6 @@ fn task(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
 
     placement(&task.placement)?;
     container::check(&task.container, &spec.labels, store)
-}
-
-/// Refuses what a manager of the cluster's level would not understand.
-fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
-    if !store.allows(Feature::TemplateLanguage) && store.has_newer_templates(&task.container) {
-        return Err(Failure::invalid(
-            "ContainerSpec: templates can have conditions, loops and functions only after all \
-             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
-             in UTF-8",
-        ));
-    }
-
-    Ok(())
 }
 
 fn rollouts(spec: &ServiceSpec) -> Result<(), Failure> {

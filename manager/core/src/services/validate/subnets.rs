@@ -2,7 +2,6 @@
 
 use ipnet::Ipv4Net;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::NetworkSpec;
 use shoal_proto::subnets::longest_ipv6_prefix;
 
@@ -10,7 +9,7 @@ use crate::network::allocator::{self, MAX_SUBNETS};
 use crate::store::Store;
 
 /// Checks the IPv4 subnets against each other. The caller checks each one alone.
-pub(super) fn several(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
+pub(super) fn several(spec: &NetworkSpec) -> Result<(), Failure> {
     if spec.ipam.len() < 2 {
         return Ok(());
     }
@@ -40,14 +39,11 @@ pub(super) fn several(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> 
         earlier.push(subnet);
     }
 
-    store.require(Feature::Subnets, "a network with several subnets")
+    Ok(())
 }
 
 /// Checks the IPv6 subnet of a network that gets these IPv4 subnets.
 pub(super) fn ipv6(spec: &NetworkSpec, ipv4: &[Ipv4Net], store: &Store) -> Result<(), Failure> {
-    if spec.ipv6 {
-        store.require(Feature::Subnets, "an overlay network with IPv6")?;
-    }
     let Some(subnet) = spec.ipv6_subnet else {
         return Ok(());
     };

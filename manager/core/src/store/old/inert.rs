@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::extension::{Below, Extended, OldLabel};
+use shoal_proto::extension::Extended;
 use shoal_proto::object::Service;
+use shoal_proto::old::settings::{Below, OldLabel};
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
 /// Returns the spec with its labels renamed, if `level`, at which it was stored, lacks their settings.
@@ -35,7 +36,7 @@ pub(in crate::store) fn service(service: &Service, level: u32) -> Service {
 
 pub(in crate::store) fn rename<S: Extended>(labels: &mut Labels, level: u32) {
     for row in S::extensions_above(level) {
-        if let Below::Refused(_, old) | Below::RefusedIfNew(_, old) = row.below
+        if let Below::Refused(_, old) | Below::RefusedIfNew(_, old) = Below::of(row.label)
             && old == OldLabel::Renamed
             && let Some(value) = labels.remove(row.label)
         {

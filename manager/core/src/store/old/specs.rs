@@ -1,17 +1,23 @@
 //! Refuses the parts of a spec that the level of the cluster lacks. The API asks as well as the
 //! leader, because an older leader would drop these parts.
 
+use std::sync::Arc;
+
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Below, Extended, SCHEDULE};
+use shoal_proto::extension::{Extended, SCHEDULE};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::{ClusterSpec, LogDriver, ServiceSpec, VolumeAffinity};
+use shoal_proto::old::settings::Below;
+use shoal_proto::spec::{
+    ClusterSpec, LogDriver, NetworkSpec, RegistryAuth, ServiceSpec, VolumeAffinity,
+};
 
+use super::fields::Restrict;
 use crate::store::Store;
 use crate::store::calendar;
 
 /// `own` is `None` for a new service.
-pub fn service_level(
+pub fn check_service(
     spec: &ServiceSpec,
     own: Option<&Service>,
     store: &Store,
@@ -36,6 +42,16 @@ pub fn service_level(
     let stored = own.map(|own| &own.spec);
     let previous = own.and_then(|own| own.previous_spec.as_deref());
     settings(spec, &[stored, previous], store)?;
+    if !store.allows(Feature::TemplateLanguage)
+        && stored.is_none_or(|old| old.task != spec.task)
+        && store.has_newer_templates(&spec.task.container)
+    {
+        return Err(Failure::invalid(
+            "ContainerSpec: templates can have conditions, loops and functions only after all \
+             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
+             in UTF-8",
+        ));
+    }
     if store.allows(Feature::HostOptions) {
         return Ok(());
     }
@@ -51,7 +67,64 @@ pub fn service_level(
         .map_or(Ok(()), |option| Err(too_early(option)))
 }
 
-pub fn cluster_level(spec: &ClusterSpec, store: &Store) -> Result<(), Failure> {
+/// Checks a spec that the API has read. A stack stores the spec as it is, so the settings that are newer than stacks
+/// wait in their labels.
+pub fn admit_service(
+    spec: &mut ServiceSpec,
+    own: Option<&Service>,
+    store: &Store,
+) -> Result<(), Failure> {
+    check_service(spec, own, store)?;
+    spec.restrict(store.level().max(Feature::Stacks.level()));
+    Ok(())
+}
+
+/// Returns the spec as the level of the cluster can store it, and warnings about the dropped parts. Managers of the
+/// first level would drop registry credentials, and the stores would differ.
+pub(crate) fn storable(spec: &ServiceSpec, store: &Store) -> (ServiceSpec, Vec<String>) {
+    let mut spec = spec.clone();
+    let mut warnings = Vec::new();
+    for row in ServiceSpec::extensions_above(store.level()) {
+        if matches!(Below::of(row.label), Below::Warns(_)) && row.is_set(&spec) {
+            let label = row.label;
+            warnings.push(format!(
+                "{label} has no effect until all managers are upgraded"
+            ));
+        }
+    }
+    spec.reset_extensions_above(store.level());
+    if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
+        Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
+        warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
+             --with-registry-auth then".to_owned());
+    }
+    (spec, warnings)
+}
+
+pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
+    if spec.node_local.is_some() {
+        let wish = format!("a {} network of the cluster", spec.driver);
+        return store.require(Feature::NodeLocalNetworks, &wish);
+    }
+
+    let parts = [
+        (
+            spec.has_encryption_option(),
+            Feature::Encryption,
+            "an encrypted network",
+        ),
+        (
+            spec.ipam.len() > 1,
+            Feature::Subnets,
+            "a network with several subnets",
+        ),
+        (spec.ipv6, Feature::Subnets, "an overlay network with IPv6"),
+    ];
+    let mut used = parts.into_iter().filter(|(is_used, ..)| *is_used);
+    used.try_for_each(|(_, feature, wish)| store.require(feature, wish))
+}
+
+pub fn check_cluster(spec: &ClusterSpec, store: &Store) -> Result<(), Failure> {
     let stored = store.cluster().map(|cluster| &cluster.spec);
     settings(spec, &[stored], store)?;
     if store.allows(Feature::HostOptions) {
@@ -67,7 +140,7 @@ fn settings<S: Extended>(spec: &S, stored: &[Option<&S>], store: &Store) -> Resu
     for row in S::extensions_above(store.level()).filter(|row| row.is_set(spec)) {
         let label = row.label;
         let has_value = |old: &&S| old.labels().get(label) == spec.labels().get(label);
-        match row.below {
+        match Below::of(label) {
             Below::Refused(feature, _) => store.require(feature, label)?,
             Below::RefusedIfNew(..) if stored.iter().flatten().any(has_value) => {}
             Below::RefusedIfNew(Feature::HostOptions, _) => return Err(too_early(label)),
