@@ -31,13 +31,12 @@ use std::sync::Arc;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Task;
 
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
-use crate::network::encryption;
+use crate::network::{encryption, old};
 use crate::store::{Event, Store};
 
 pub use crate::dispatch::message::Message;
@@ -505,16 +504,14 @@ fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
         nodes.dedup();
     }
     if encryption::tunnel_of(store, network).is_some() {
-        nodes.retain(|node| can_encrypt(store, *node));
+        nodes.retain(|id| {
+            store
+                .node(*id)
+                .is_some_and(|node| old::admits(store, network, node))
+        });
     }
 
     nodes
-}
-
-fn can_encrypt(store: &Store, node: NodeId) -> bool {
-    store
-        .node(node)
-        .is_some_and(|node| node.supports(Feature::Encryption))
 }
 
 /// Adds the differences between the needs of a node before and after, except the contents of networks.

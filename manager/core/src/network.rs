@@ -4,4 +4,5 @@ pub mod allocator;
 pub mod certificates;
 pub mod encryption;
 pub mod hosts;
+pub(crate) mod old;
 pub mod routes;

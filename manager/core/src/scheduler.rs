@@ -31,6 +31,7 @@ mod home;
 mod moving;
 mod named;
 mod node;
+mod old;
 mod pressure;
 pub(crate) mod reclaim;
 mod target;
@@ -40,7 +41,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, TaskStatus};
 use shoal_proto::rollout::MoveReason;
 use shoal_proto::spec::{UpdateOrder, VolumeAffinity};
@@ -104,20 +104,8 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId], reservatio
 }
 
 fn needs_of(store: &Store, task: &Task) -> Needs {
-    let has_templates = store.has_newer_templates(&task.spec.container);
-    let networks = task.networks.iter().map(|one| one.network);
-    let is_encrypted = networks
-        .clone()
-        .any(|id| crate::network::encryption::tunnel_of(store, id).is_some());
-    let service = store.service(task.service_id);
-    let is_routed = service.is_some_and(|service| !service.spec.routes.is_empty());
-    let features = networks
-        .filter_map(|id| store.network(id)?.needed_feature())
-        .chain(is_encrypted.then_some(Feature::Encryption))
-        .chain(has_templates.then_some(Feature::TemplateLanguage))
-        .chain(is_routed.then_some(Feature::Routes));
     Needs {
-        feature: features.max_by_key(|feature| feature.level()),
+        release: old::Release::of(store, task),
         ..Needs::of(task)
     }
 }

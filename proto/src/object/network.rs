@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::id::{AttachmentId, NetworkId, NodeId, TaskId};
-use crate::level::Feature;
 use crate::spec::NetworkSpec;
 use crate::subnets::{Subnet, Subnets};
 
@@ -40,20 +39,6 @@ impl Network {
             further: &allocation.further_subnets,
             ipv6: allocation.ipv6_subnet,
         })
-    }
-
-    /// Returns a feature without which a node would connect its containers to this network wrongly.
-    pub fn needed_feature(&self) -> Option<Feature> {
-        if self.spec.node_local.is_some() {
-            return Some(Feature::NodeLocalNetworks);
-        }
-
-        let has_several = self.subnets().is_some_and(|all| !all.further.is_empty());
-        if has_several && self.spec.ingress {
-            return Some(Feature::Growth);
-        }
-
-        (self.spec.ipv6 || self.spec.ipam.len() > 1 || has_several).then_some(Feature::Subnets)
     }
 }
 

@@ -37,17 +37,7 @@ pub(super) fn attach(
 
     check(spec)?;
     let network = find(store, &spec.network)?;
-    if network
-        .needed_feature()
-        .is_some_and(|feature| !host.supports(feature))
-        || !crate::network::encryption::admits(store, network.id, host)
-    {
-        return Err(Failure::conflict(format!(
-            "network {} needs a newer release of Shoal on node {}: upgrade the node",
-            network.spec.name,
-            store.node_name(node)
-        )));
-    }
+    crate::network::old::check_attachment(store, network, host)?;
 
     let known = store.attachment_of(node, network.id, &spec.container_id);
     let needs_any = known.is_none() && spec.addr.is_none() && spec.ipv6_addr.is_none();

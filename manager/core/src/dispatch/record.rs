@@ -12,7 +12,6 @@ use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Network, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
@@ -78,6 +77,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
             .as_ref()
             .map(|known| known.hostname.clone())
     };
+    let level = |node: &Node| node.description.as_ref().map(|known| known.level);
     data_address(old) != data_address(new)
         || answers_probes(old) != answers_probes(new)
         || hostname(old) != hostname(new)
@@ -86,8 +86,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || old.status.silent != new.status.silent
         || old.ingress_address != new.ingress_address
         || old.tunnel != new.tunnel
-        || old.supports(Feature::Encryption) != new.supports(Feature::Encryption)
-        || old.supports(Feature::Volumes) != new.supports(Feature::Volumes)
+        || level(old) != level(new)
 }
 
 /// Returns the record of a network for one node.
@@ -195,7 +194,7 @@ pub(super) fn peer(store: &Store, network: NetworkId, id: NodeId) -> Option<Assi
     tunnel_of(store, network)?;
     let node = store
         .node(id)
-        .filter(|node| node.supports(Feature::Encryption))?;
+        .filter(|node| crate::network::old::admits(store, network, node))?;
     let is_on_mesh = node.ingress_address.is_some() && store.network(network)?.spec.ingress;
     if !is_on_mesh && !store.is_node_on_network(id, network) {
         return None;

@@ -1,8 +1,4 @@
 //! Decides which networks are encrypted, and checks requests for encryption.
-//!
-//! ## Design notes
-//! An older node would send the packets of an encrypted network in clear. Requests that would bring it there are
-//! refused, and the scheduler avoids it. The dispatcher withholds such a network in any case.
 
 #[cfg(test)]
 mod tests;
@@ -14,6 +10,7 @@ use shoal_proto::id::NetworkId;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{NetworkSpec, Protocol};
 
+use super::old;
 use crate::store::{Store, host_ports, ingress_ports};
 
 pub(crate) fn settings(store: &Store) -> EncryptionSpec {
@@ -32,11 +29,6 @@ pub(crate) fn tunnel_of(store: &Store, network: NetworkId) -> Option<TunnelSpec>
     is_encrypted(store, store.network(network)?).then(|| settings(store).tunnel)
 }
 
-/// Returns whether the release of a node allows it to have a network.
-pub(crate) fn admits(store: &Store, network: NetworkId, node: &Node) -> bool {
-    node.supports(Feature::Encryption) || tunnel_of(store, network).is_none()
-}
-
 /// Returns whether the cluster needs the port of the tunnel.
 pub(crate) fn is_in_use(store: &Store) -> bool {
     settings(store).covers_all || store.networks().any(|one| one.spec.has_encryption_option())
@@ -49,7 +41,7 @@ pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Fai
     }
 
     if spec.ingress {
-        check_nodes(store, "the routing mesh")?;
+        old::check_encryption(store, "the routing mesh")?;
     }
     check_port(store, settings(store).tunnel.port)
 }
@@ -59,24 +51,12 @@ pub(crate) fn check_cluster(wanted: EncryptionSpec, store: &Store) -> Result<(),
     let present = settings(store);
     let begins = wanted.covers_all && !present.covers_all;
     if begins {
-        check_nodes(store, "all networks")?;
+        old::check_encryption(store, "all networks")?;
     }
     if begins || wanted.tunnel.port != present.tunnel.port {
         check_port(store, wanted.tunnel.port)?;
     }
     Ok(())
-}
-
-/// Fails if a node is too old. A node without a description has no networks yet.
-fn check_nodes(store: &Store, networks: &str) -> Result<(), Failure> {
-    let mut described = store.nodes().filter(|node| node.description.is_some());
-    match described.find(|node| !node.supports(Feature::Encryption)) {
-        Some(node) => Err(Failure::conflict(format!(
-            "cannot encrypt {networks}: the release on node {} is too old; upgrade or remove the node",
-            store.node_name(node.id)
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Fails if the tunnel would share its port with the plain overlay networks.

@@ -34,13 +34,6 @@ pub(crate) fn answers_probes(node: &Node) -> bool {
     node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)
 }
 
-/// Returns whether the release of a node would reach only the first subnet of the routing mesh.
-pub(crate) fn is_too_old_for(mesh: &Network, node: &Node) -> bool {
-    mesh.needed_feature() == Some(Feature::Growth)
-        && node.description.is_some()
-        && !node.supports(Feature::Growth)
-}
-
 /// Returns the networks that the hosts use: their bridges, their contacts, and those of their routes that count.
 pub(crate) fn subnets(store: &Store, counts: impl Fn(&Ipv4Net) -> bool) -> Vec<Ipv4Net> {
     let mut distinct = BTreeSet::new();

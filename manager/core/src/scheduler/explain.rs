@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::level::Feature;
-
 use super::node::{Candidate, Cluster, Needs};
 use crate::store::constraint;
 
@@ -121,7 +119,7 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
         }
     }
 
-    if candidate.is_too_old(needs) {
+    if !needs.release.is_on(&candidate.node) {
         return Some((Obstacle::Release, 0));
     }
     if let Some(plugin) = candidate.missing_plugin(needs) {
@@ -190,15 +188,7 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
         }
         Obstacle::Plugin(plugin) => format!("{nodes} {have} no volume plugin {plugin}"),
         Obstacle::Release => {
-            let part = if needs.has_host_options || needs.has_port_options {
-                "options"
-            } else if needs.feature == Some(Feature::TemplateLanguage) {
-                "templates"
-            } else if needs.feature == Some(Feature::Routes) {
-                "routes"
-            } else {
-                "networks"
-            };
+            let part = needs.release.part;
             format!("{nodes} {have} a release that is too old for the {part} of the service")
         }
         Obstacle::Image => {

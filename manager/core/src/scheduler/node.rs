@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Task};
 use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use super::old::Release;
 use crate::slot::restart::crash_streak;
 use crate::store::constraint::{self, Constraint};
 use crate::store::{NodeUsage, Store};
@@ -35,12 +35,7 @@ pub(super) struct Needs {
     pub(super) max_replicas: u64,
     /// Name of the image, with the beginning of its digest.
     pub(super) image: String,
-    /// A feature without which a node would refuse the task.
-    pub(super) feature: Option<Feature>,
-    /// Whether the task has options that a node without `Feature::HostOptions` would ignore or refuse.
-    pub(super) has_host_options: bool,
-    /// Whether the task has ports that a node without `Feature::PortOptions` would publish in another way.
-    pub(super) has_port_options: bool,
+    pub(super) release: Release,
     pub(super) volume_plugins: Vec<String>,
 }
 
@@ -49,11 +44,6 @@ impl Needs {
         let reserved = &task.spec.resources.reservations;
         let placement = &task.spec.placement;
         let container = &task.spec.container;
-        let log_driver = task
-            .spec
-            .log_driver
-            .as_ref()
-            .or(task.default_log_driver.as_deref());
         Self {
             nano_cpus: reserved.nano_cpus,
             memory_bytes: reserved.memory_bytes,
@@ -63,11 +53,7 @@ impl Needs {
             host_ports: crate::store::host_ports(&task.ports).collect(),
             max_replicas: placement.max_replicas,
             image: with_short_digest(&task.spec.container.image).to_owned(),
-            feature: None,
-            has_host_options: container.host.is_some()
-                || container.newer_mount_option().is_some()
-                || log_driver.is_some_and(|driver| driver.is_newer()),
-            has_port_options: task.ports.iter().any(|port| port.has_options()),
+            release: Release::default(),
             volume_plugins: container.volume_plugins().map(str::to_owned).collect(),
         }
     }
@@ -137,15 +123,6 @@ impl Candidate {
         self.of_service.saturating_sub(self.leaving)
     }
 
-    /// Returns whether the node's release would refuse the task, or ignore some of its options.
-    pub(super) fn is_too_old(&self, needs: &Needs) -> bool {
-        needs
-            .feature
-            .is_some_and(|feature| !self.node.supports(feature))
-            || needs.has_port_options && !self.node.supports(Feature::PortOptions)
-            || needs.has_host_options && !self.node.supports(Feature::HostOptions)
-    }
-
     /// Returns a volume plugin of the task that the node lacks.
     pub(super) fn missing_plugin<'a>(&self, needs: &'a Needs) -> Option<&'a String> {
         let has = |plugin: &str| {
@@ -163,7 +140,7 @@ impl Candidate {
         self.ready
             && !self.has_disk_pressure
             && !self.lacks_image
-            && !self.is_too_old(needs)
+            && needs.release.is_on(&self.node)
             && self.missing_plugin(needs).is_none()
             && needs
                 .constraints

@@ -14,7 +14,7 @@ use shoal_proto::object::{Network, NodeState, Task};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
-use crate::network::allocator::check_support;
+use crate::network::old::check_support;
 use crate::scheduler::{Arrival, Targets};
 use crate::slot::enforcer::orphan_status;
 use crate::slot::returning;

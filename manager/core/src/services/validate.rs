@@ -6,6 +6,7 @@ mod container;
 mod host;
 mod network;
 mod node_local;
+mod old;
 mod requests;
 mod routes;
 mod service;

@@ -6,12 +6,12 @@
 //! never grows by itself if a user has chosen its addresses.
 
 use ipnet::Ipv4Net;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Network, Node};
 use shoal_proto::subnets::{Subnet, Subnets, longest_ipv6_prefix};
 
 use super::{MAX_SUBNETS, is_managed, list_subnets, pool, usable_ranges};
 use crate::network::hosts;
+use crate::network::old;
 use crate::store::Store;
 
 /// Share of the addresses, in percent, from which a network that cannot grow is worth a warning.
@@ -91,7 +91,7 @@ fn next_subnet(store: &Store, network: &Network, subnets: Subnets<'_>) -> Result
     if !is_automatic(store, network) {
         return Err("its subnet was chosen by a user".to_owned());
     }
-    check_support(store, network)?;
+    old::check_support(store, network)?;
     // Right after the level has risen, a subnet would be chosen blindly.
     let is_awaited = |node: &&Node| node.status.is_responsive() && hosts::lacks_contacts(node);
     if let Some(node) = members(store, network).find(is_awaited) {
@@ -137,35 +137,8 @@ pub(crate) fn check_addition(
 ) -> Result<(), String> {
     let subnets = network.subnets().filter(|_| is_managed(network));
     let subnets = subnets.ok_or("it is no overlay network with a subnet")?;
-    check_support(store, network)?;
+    old::check_support(store, network)?;
     check_fit(network, subnets, subnet)
-}
-
-/// Fails unless all managers and the nodes on the network follow changes of its addresses.
-pub(crate) fn check_support(store: &Store, network: &Network) -> Result<(), String> {
-    let is_old = |node: &&Node| node.description.is_some() && !node.supports(Feature::Growth);
-    if !store.allows(Feature::Growth) {
-        Err(format!(
-            "the cluster has not reached level {}",
-            Feature::Growth.level()
-        ))
-    } else if let Some(node) = members(store, network).find(is_old) {
-        Err(format!(
-            "node {} needs an upgrade first",
-            store.node_name(node.id)
-        ))
-    } else {
-        Ok(())
-    }
-}
-
-fn members<'a>(store: &'a Store, network: &'a Network) -> impl Iterator<Item = &'a Node> {
-    let with_tasks = store
-        .nodes_on_network(network.id)
-        .filter_map(|id| store.node(id));
-    let routers = store.nodes().take_while(|_| network.spec.ingress);
-    let routers = routers.filter(|node| node.ingress_address.is_some());
-    with_tasks.chain(routers).map(AsRef::as_ref)
 }
 
 fn check_fit(network: &Network, subnets: Subnets<'_>, subnet: Ipv4Net) -> Result<(), String> {

@@ -92,7 +92,9 @@ pub(crate) fn allocate_nodes(draft: &mut Draft<'_>, nodes: &[NodeId], reclaim: s
         };
 
         let mesh = draft.store.ingress_network();
-        let mesh = mesh.filter(|mesh| !mesh.pending_delete && !hosts::is_too_old_for(mesh, node));
+        let mesh = mesh.filter(|mesh| {
+            !mesh.pending_delete && !crate::network::old::is_too_old_for(mesh, node)
+        });
         let address = match (mesh, node.ingress_address) {
             (Some(mesh), None) if is_needed && mesh.allocation.is_some() => {
                 let mesh = mesh.id;

@@ -2,15 +2,12 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{ROUTE_NODES, ROUTE_SHARED_HOSTS};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::route::{HTTP_PORT, HTTPS_PORT, Route, RoutingSpec, is_within};
 use shoal_proto::spec::{Protocol, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::network::routes::secret_named;
-use crate::slot::direction::changes_tasks;
-use crate::slot::is_runnable;
 use crate::store::constraint::Constraint;
 use crate::store::{Store, host_ports, ingress_ports};
 
@@ -38,7 +35,9 @@ pub(super) fn check(
     }
 
     check_tasks(spec, store)?;
-    own.map_or(Ok(()), |own| check_nodes(spec, own, store))?;
+    own.map_or(Ok(()), |own| {
+        super::old::check_routed_nodes(spec, own, store)
+    })?;
     // A service keeps the routes that it has, even if an admin has ceased to share their host.
     let same_stack = own.filter(|own| stack_of(&own.spec) == stack_of(spec));
     let held = same_stack.map_or(&[][..], |own| &own.spec.routes);
@@ -129,26 +128,6 @@ fn check_tasks(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::invalid(obstacle))
-}
-
-/// Fails if the first route would lead to tasks that stay on a node without a proxy.
-fn check_nodes(spec: &ServiceSpec, own: &Service, store: &Store) -> Result<(), Failure> {
-    if !own.spec.routes.is_empty() || changes_tasks(&own.spec, spec) {
-        return Ok(());
-    }
-
-    let tasks = store
-        .tasks_of_service(own.id)
-        .filter(|task| is_runnable(task));
-    let mut nodes = tasks.filter_map(|task| store.node(task.node_id?));
-    match nodes.find(|node| !node.supports(Feature::Routes)) {
-        Some(node) => Err(Failure::conflict(format!(
-            "routes cannot reach the tasks on node {}, whose release is too old: upgrade the node, \
-             or add --force, which replaces the tasks",
-            store.node_name(node.id)
-        ))),
-        None => Ok(()),
-    }
 }
 
 fn check_secrets(spec: &ServiceSpec, route: &Route) -> Result<(), Failure> {
