@@ -13,7 +13,6 @@ use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::problem::{Problem, ProblemRequest};
 use shoal_proto::time::Timestamp;
 
@@ -74,7 +73,7 @@ pub async fn run(node: Arc<dyn NodeControl>) {
     loop {
         tokio::time::sleep(ledger::PERIOD).await;
         let leader = node.manager().filter(ManagerHandle::is_leader);
-        if let Some(leader) = leader.filter(|one| one.local().allows(Feature::Problems))
+        if let Some(leader) = leader
             && let Err(failure) = record(&leader).await
         {
             tracing::debug!(%failure, "cannot record the problems; trying again");

@@ -9,7 +9,6 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Standing;
 use shoal_proto::spec::{ServiceSpec, is_on_own_disk};
 use shoal_proto::volume::Origin;
@@ -64,8 +63,10 @@ pub(super) async fn check(
                     .node(*node)
                     .is_some_and(|node| all_match(&spec.task.placement.constraints, node))
             };
-            let follows =
-                store.allows(Feature::Volumes) && spec.is_single() && own_disks.iter().any(suits);
+            let follows = spec.is_single()
+                && own_disks
+                    .iter()
+                    .any(|node| store.knows_volumes_of(*node) && suits(node));
             let lacking = survey
                 .answers
                 .keys()
@@ -121,7 +122,9 @@ async fn await_reports(
                     .chain([volume.node]),
             );
         }
-        store.allows(Feature::Volumes) && nodes.iter().any(|node| !known.contains(node))
+        nodes
+            .iter()
+            .any(|node| store.knows_volumes_of(*node) && !known.contains(node))
     };
     manager.wait_while(REPORT_TIMEOUT, is_pending).await;
 

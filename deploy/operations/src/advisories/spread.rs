@@ -19,7 +19,6 @@ use shoal_api_types::AdvisoryChange;
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Node;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -135,9 +134,6 @@ async fn deliver(
 }
 
 async fn digest_of(manager: &ManagerHandle, peer: &Node) -> Result<Digest, Failure> {
-    if !peer.supports(Feature::Scans) {
-        return Err(Failure::unavailable("the node needs an upgrade"));
-    }
     remote::fetch(manager, peer.id, "/advisories/digest").await
 }
 

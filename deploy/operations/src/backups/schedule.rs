@@ -6,7 +6,6 @@ use std::time::Duration;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::data::backups::{Data, Subject, due, review};
 use shoal_proto::backup::{BackupRequest, Chore};
-use shoal_proto::level::Feature;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Backups;
@@ -78,9 +77,6 @@ async fn turn(nodes: Nodes, running: &mut Vec<Running>) {
     running.retain(|one| !one.task.is_finished());
     let manager = &nodes.manager;
     let store = manager.local();
-    if !store.allows(Feature::Backups) {
-        return;
-    }
     if !review(&store, manager.now()).is_empty()
         && let Err(failure) = nodes.request(BackupRequest::Review).await
     {

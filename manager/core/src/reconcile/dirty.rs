@@ -230,7 +230,7 @@ impl Dirty {
     }
 
     fn task(&mut self, store: &Store, before: Option<&Task>, after: &Task) {
-        if may_be_tied(store, after) {
+        if may_be_tied(after) {
             self.sources
                 .extend(store.ties(after).volumes.iter().map(|volume| volume.node));
         }

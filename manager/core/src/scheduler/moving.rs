@@ -29,7 +29,7 @@ pub(super) fn judge(
 ) -> Option<Verdict> {
     let service = store
         .service(task.service_id)
-        .filter(|_| may_be_tied(store, task))?;
+        .filter(|_| may_be_tied(task))?;
     let ties = store.ties(task);
     let volumes = &ties.volumes[..];
     if let Some(volume) = volumes

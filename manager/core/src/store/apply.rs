@@ -19,6 +19,7 @@ use shoal_proto::time::Timestamp;
 
 use super::Store;
 use super::log::Event;
+use super::newer::Restrict;
 use super::old::first_release;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
@@ -306,7 +307,10 @@ impl Store {
     fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<bool, ApplyError> {
         let before = self.nodes.get(&after.id).cloned();
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
-        self.track_availability(now, before.as_deref(), &mut after);
+        if self.allows(Feature::Rollouts) {
+            self.track_availability(now, before.as_deref(), &mut after);
+            after.drain.restrict(self.level());
+        }
         after.tunnel = self.index.tunnel_ends.end_of(before.as_deref(), &after);
         self.index.node_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
@@ -360,8 +364,11 @@ impl Store {
             self.set_stop_delay(before, &mut after);
         }
         self.learn_listening(&after);
-        self.track_home(before.as_deref(), &mut after);
-        self.track_volumes(now, before.as_deref(), &mut after);
+        if self.allows(Feature::Volumes) {
+            self.track_volumes(now, before.as_deref(), &mut after);
+        } else {
+            self.track_home(before.as_deref(), &mut after);
+        }
         self.index.task_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.tasks.insert(after.id, Arc::clone(&after));

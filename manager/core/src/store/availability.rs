@@ -1,6 +1,5 @@
 //! Records when a node begins to take tasks, and when its drain begins.
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::rollout::Drain;
 use shoal_proto::spec::Availability;
@@ -19,10 +18,6 @@ impl Store {
         before: Option<&Node>,
         after: &mut Node,
     ) {
-        if !self.allows(Feature::Rollouts) {
-            return;
-        }
-
         if !takes_tasks(after) {
             after.offered_in = None;
         } else if before.is_none_or(|old| !takes_tasks(old) || old.spec.labels != after.spec.labels)
@@ -48,7 +43,7 @@ impl Store {
         Drain {
             since: now,
             deadline: deadline.unwrap_or(Drain::DEFAULT_DEADLINE),
-            is_deadline_set: deadline.is_some() && self.allows(Feature::Volumes),
+            is_deadline_set: deadline.is_some(),
             keeps_volumes: false,
         }
     }

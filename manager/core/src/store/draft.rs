@@ -19,6 +19,7 @@ use crate::store::Store;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, Object, ServicePatch, Standby, TaskPatch,
 };
+use crate::store::newer::restrict;
 use crate::store::plan::{Due, Plan, Waiting};
 
 pub(crate) struct Draft<'a> {
@@ -159,6 +160,7 @@ impl<'a> Draft<'a> {
 
     /// Adds a change that is not merged with others.
     pub(crate) fn push(&mut self, change: Change) {
+        let change = self.storable(change);
         if self.apply(&change) {
             if let Change::Delete {
                 key: crate::store::change::ObjectKey::Task(id),
@@ -170,6 +172,12 @@ impl<'a> Draft<'a> {
 
             self.changes.push(change);
         }
+    }
+
+    /// Later planners must not build on a field that the entry will lose.
+    fn storable(&self, mut change: Change) -> Change {
+        restrict(&self.store, std::slice::from_mut(&mut change));
+        change
     }
 
     /// Applies a change to the scratch copy and returns whether it had an effect. After an invalid
@@ -324,7 +332,7 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn put_service(&mut self, service: Service) {
         let id = service.id;
-        if !self.apply(&Change::put(service)) {
+        if !self.apply(&self.storable(Change::put(service))) {
             return;
         }
 

@@ -5,7 +5,6 @@ mod group;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{
     MoveCause, MoveFailure, MovePhase, MoveProgress, Standing, Task, Volume,
 };
@@ -21,15 +20,15 @@ const ATTEMPTS: usize = 3;
 
 /// Returns whether a drain or a constraint has to leave a task with its volumes.
 pub(crate) fn stays_with_data(store: &Store, task: &Task) -> bool {
-    if !may_be_tied(store, task) {
+    if !may_be_tied(task) {
         return false;
     }
     let ties = store.ties(task);
     holds_tasks(store, &ties.volumes, ties.affinity)
 }
 
-pub(crate) fn may_be_tied(store: &Store, task: &Task) -> bool {
-    task.spec.container.named_volumes().next().is_some() && store.allows(Feature::Volumes)
+pub(crate) fn may_be_tied(task: &Task) -> bool {
+    task.spec.container.named_volumes().next().is_some()
 }
 
 /// Returns whether tasks with this affinity wait for the move of these volumes.
@@ -90,7 +89,7 @@ pub(crate) fn is_time_up(store: &Store, node: NodeId, now: Timestamp) -> bool {
 /// Returns whether a task has no node yet, and one of its volumes is moving.
 pub(crate) fn awaits_move(store: &Store, task: &Task) -> bool {
     task.node_id.is_none()
-        && may_be_tied(store, task)
+        && may_be_tied(task)
         && store
             .ties(task)
             .volumes

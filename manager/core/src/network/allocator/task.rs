@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use shoal_proto::cause::Cause;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{NetworkAttachment, Service, Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -14,6 +13,7 @@ use super::{Reclaim, allocate_address, is_managed, service, uses_ingress};
 use crate::store::Store;
 use crate::store::change::TaskPatch;
 use crate::store::draft::Draft;
+use crate::store::newer::Restrict;
 
 pub(super) const NO_INGRESS: &str =
     "service needs ingress network, but no ingress network is present";
@@ -165,14 +165,16 @@ fn refuse(draft: &mut Draft<'_>, task: &Task, obstacle: Obstacle, full: &mut Ful
         full.known.entry(id).or_insert_with(relieve).cause
     });
 
-    if task.status.error != reason || task.status.cause != cause {
-        let status = TaskStatus {
-            timestamp: draft.now,
-            error: reason,
-            cause,
-            cause_since: cause.map_or(Timestamp::ZERO, |_| draft.now),
-            ..task.status.clone()
-        };
+    let mut status = TaskStatus {
+        timestamp: draft.now,
+        error: reason,
+        cause,
+        cause_since: cause.map_or(Timestamp::ZERO, |_| draft.now),
+        ..task.status.clone()
+    };
+    // A cause that the entry loses would be planned again in each pass.
+    status.restrict(draft.store.level());
+    if task.status.error != status.error || task.status.cause != status.cause {
         draft.set_status(task.id, status);
     }
 }
@@ -180,7 +182,7 @@ fn refuse(draft: &mut Draft<'_>, task: &Task, obstacle: Obstacle, full: &mut Ful
 /// Takes addresses of a full network back from lost nodes. Returns the cause for waiting tasks, unless an address is
 /// about to be released.
 fn relieve(draft: &mut Draft<'_>, id: NetworkId, reclaim: Reclaim) -> Option<Cause> {
-    if !draft.store.allows(Feature::Growth) || reclaim(draft, id) {
+    if reclaim(draft, id) {
         return None;
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use shoal_proto::certificate::Certificate;
-use shoal_proto::level::Feature;
 use shoal_proto::time::Timestamp;
 
 use super::limits::{Budget, WEEK};
@@ -72,10 +71,6 @@ impl Job {
 
 /// Returns the jobs to begin beside the running ones, the most urgent first.
 pub fn due(store: &Store, now: Timestamp, running: &[Job]) -> Vec<Job> {
-    if !store.allows(Feature::Routes) {
-        return Vec::new();
-    }
-
     let wanted = [local_jobs(store, now), remote_jobs(store, now)].concat();
     let mut budget = Budget::read(store, now);
     for job in running {

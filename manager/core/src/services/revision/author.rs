@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::rollout::Revision;
 use shoal_proto::time::Timestamp;
@@ -19,7 +18,7 @@ pub(super) const MANAGERS: &str = "node:manager";
 
 /// Names the author in the revisions that the changes of a request make. An empty name changes nothing.
 pub fn attribute(store: &Store, changes: &mut [Change], author: &str, now: Timestamp) {
-    if !is_storable(store, author) {
+    if author.is_empty() {
         return;
     }
 
@@ -45,7 +44,7 @@ pub(crate) fn attribute_service(
     now: Timestamp,
 ) {
     let stored = store.service(service.id).map(|old| revision_number(old));
-    if !is_storable(store, author) || stored == Some(revision_number(service)) {
+    if author.is_empty() || stored == Some(revision_number(service)) {
         return;
     }
 
@@ -55,10 +54,6 @@ pub(crate) fn attribute_service(
         ..Revision::default()
     });
     author.clone_into(&mut revision.author);
-}
-
-fn is_storable(store: &Store, author: &str) -> bool {
-    !author.is_empty() && store.allows(Feature::Problems)
 }
 
 /// A service without a record still has its first spec.
@@ -84,6 +79,7 @@ mod tests {
         };
         let mut planned = plan_request(&world.store, request, context, &mut world.ids).unwrap();
         attribute(&world.store, &mut planned.changes, author, world.now);
+        crate::store::newer::restrict(&world.store, &mut planned.changes);
         world.apply(&planned.changes);
         for _ in 0..4 {
             world.run();
@@ -144,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_lower_level_stores_no_author() {
-        let mut world = World::with_level(1, Feature::Problems.level() - 1);
+        let mut world = World::with_level(1, shoal_proto::level::Feature::Problems.level() - 1);
         create(&mut world, "ann");
         assert_eq!(authors(&world, "web"), [""]);
     }

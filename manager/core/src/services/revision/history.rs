@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use shoal_proto::codec;
 use shoal_proto::job::RunState;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::rollout::{Comparison, FormerSpec, Outcome, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
@@ -165,9 +164,6 @@ pub(super) fn record(
     new: &mut Service,
     now: Timestamp,
 ) {
-    if !store.allows(Feature::Rollouts) {
-        return;
-    }
     let difference = Difference::between(&old.spec, &new.spec);
     if matches!(difference, Difference::Nothing | Difference::Replicas) {
         new.revision = Some(left);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::rollout::{Outcome, ProvenSpec};
 use shoal_proto::time::Timestamp;
@@ -21,10 +20,7 @@ pub(super) fn for_next_update(
     let tasks = store.tasks_of_service(service.id);
     let mut runnable = tasks.filter(|task| is_runnable(task)).peekable();
     // A service without tasks may have been stopped for a migration, after which its old version must not run.
-    if !store.allows(Feature::ProvenSpecs)
-        || service.spec.mode.is_job()
-        || runnable.peek().is_none()
-    {
+    if service.spec.mode.is_job() || runnable.peek().is_none() {
         return None;
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::ServiceId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 
 use crate::store::Store;
@@ -15,9 +14,7 @@ use crate::store::change::{Change, Object};
 /// The dependencies of a service are those of the newest revision that defines it. That revision also defines the
 /// awaited services, so several revisions cannot form a circle.
 pub(crate) fn remove_services(store: &Store, name: &str, removed: &[Arc<Service>]) -> Vec<Change> {
-    let stack = store
-        .stack_by_name(name)
-        .filter(|_| store.allows(Feature::StopOrder));
+    let stack = store.stack_by_name(name);
     // A service that was removed a moment ago may still be saving its work.
     let stopping = store.stack_members(name).filter_map(|member| match member {
         Object::Service(service) if service.pending_delete => Some(service),

@@ -10,6 +10,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
 };
+use shoal_proto::rollout::Drain;
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::Stack;
 use shoal_proto::time::Timestamp;
@@ -127,18 +128,22 @@ impl Restrict for Node {
     fn restrict(&mut self, level: u32) {
         self.description.restrict(level);
         self.status.restrict(level);
-        if !Feature::Volumes.is_in(level)
-            && let Some(drain) = &mut self.drain
-        {
-            drain.is_deadline_set = false;
-            drain.keeps_volumes = false;
-        }
+        self.drain.restrict(level);
         if !Feature::Encryption.is_in(level) {
             self.tunnel = None;
         }
         if !Feature::Rollouts.is_in(level) {
             self.drain = None;
             self.offered_in = None;
+        }
+    }
+}
+
+impl Restrict for Drain {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Volumes.is_in(level) {
+            self.is_deadline_set = false;
+            self.keeps_volumes = false;
         }
     }
 }

@@ -45,10 +45,7 @@ impl Store {
 
     /// Updates the home for a changed task, and marks a task that is placed away from home.
     pub(in crate::store) fn track_home(&mut self, before: Option<&Task>, after: &mut Task) {
-        if !after.spec.container.has_local_volumes()
-            || !self.allows(Feature::VolumeAffinity)
-            || self.allows(Feature::Volumes)
-        {
+        if !after.spec.container.has_local_volumes() || !self.allows(Feature::VolumeAffinity) {
             return;
         }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -87,7 +86,7 @@ impl Store {
         after: &mut Task,
     ) {
         let has_volumes = after.spec.container.named_volumes().next().is_some();
-        if !has_volumes && self.volumes.is_empty() || !self.allows(Feature::Volumes) {
+        if !has_volumes && self.volumes.is_empty() {
             return;
         }
 

@@ -45,7 +45,7 @@ impl<'a> Unplaced<'a> {
             .chain(unallocated);
         let tasks = ids
             .filter_map(|id| store.task(id))
-            .filter(|task| may_be_tied(store, task));
+            .filter(|task| may_be_tied(task));
 
         let mut by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for task in tasks {
@@ -72,7 +72,7 @@ impl<'a> Group<'a> {
         }
         let present = store
             .tasks_of_node(node)
-            .filter(|task| !task.status.state.is_terminal() && may_be_tied(store, task));
+            .filter(|task| !task.status.state.is_terminal() && may_be_tied(task));
         for task in present.chain(unplaced.tied_to(node)) {
             graph.add_task(store, node, task);
         }
