@@ -24,7 +24,12 @@ fn needs_of(method: &Method, pattern: &str) -> &'static [Need] {
         ["images"] => &[IMAGES],
         ["stacks", _] if method == Method::DELETE => &[STACKS],
         ["stacks", _, "plan" | "deploy" | "rollback" | "history"] => &[STACKS],
-        ["services", _, "history" | "rebalance"] | ["nodes", _, "drain"] => &[ROLLOUTS],
+        [
+            "services",
+            _,
+            "pause" | "resume" | "promote" | "rollback" | "history" | "rebalance",
+        ]
+        | ["nodes", _, "drain"] => &[ROLLOUTS],
         ["backup-targets", _, "password"] => &[BACKUPS, PASSWORDS],
         ["backup-targets", ..]
         | ["backups"]
@@ -110,7 +115,7 @@ mod tests {
     /// A renamed route would silently lose its row.
     #[test]
     fn each_level_refuses_the_routes_of_the_later_ones() {
-        assert_eq!([2, 3, 4, 5].map(refused_at), [36, 25, 2, 0]);
+        assert_eq!([2, 3, 4, 5].map(refused_at), [40, 25, 2, 0]);
     }
 
     #[test]

@@ -10,8 +10,7 @@ use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::backup::{Retention, Target};
 use crate::certificate::RouteKeys;
 use crate::id::{ClusterId, NodeId};
-use crate::level::Feature;
-use crate::spec::{AddressPools, ClusterSpec, VolumeAffinity};
+use crate::spec::{AddressPools, ClusterSpec};
 use crate::time::Timestamp;
 
 /// The cluster itself. Exactly one exists after the first manager was created.
@@ -79,15 +78,6 @@ pub struct Recovery {
 }
 
 impl Cluster {
-    /// Returns the affinity of single replicas and jobs that name none.
-    pub fn default_volume_affinity(&self) -> VolumeAffinity {
-        match self.spec.default_volume_affinity {
-            Some(chosen) => chosen,
-            None if Feature::Volumes.is_in(self.first_level) => VolumeAffinity::Follow,
-            None => VolumeAffinity::Preferred,
-        }
-    }
-
     /// Returns whether the cluster has to leave the outside world alone, see [`Recovery::is_unconfirmed`].
     pub fn is_unconfirmed(&self) -> bool {
         let recovery = self.recovery.as_ref();

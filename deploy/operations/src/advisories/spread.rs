@@ -121,7 +121,8 @@ async fn deliver(
         return last.clone();
     }
 
-    let (result, pause) = match digest_of(manager, peer).await {
+    let digest: Result<Digest, _> = remote::fetch(manager, peer.id, "/advisories/digest").await;
+    let (result, pause) = match digest {
         Ok(digest) if digest.checksum() == checksum => (Ok(()), REPEAT_AFTER),
         Ok(digest) => (send(store, manager, peer.id, digest).await, REPEAT_AFTER),
         Err(failure) => (Err(failure), Duration::ZERO),
@@ -131,10 +132,6 @@ async fn deliver(
         repeat_at: Instant::now() + pause,
         result,
     }
-}
-
-async fn digest_of(manager: &ManagerHandle, peer: &Node) -> Result<Digest, Failure> {
-    remote::fetch(manager, peer.id, "/advisories/digest").await
 }
 
 async fn send(

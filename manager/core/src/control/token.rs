@@ -131,6 +131,7 @@ pub fn use_token(
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::control::ControlRequest;
     use shoal_proto::object::Node;
 
     use super::*;
@@ -143,8 +144,8 @@ mod tests {
     ) -> Result<Vec<LimitedToken>, Failure> {
         let mut spec = TokenSpec::default();
         change(&mut spec);
-        let planned = create(&world.store, digest, &spec, world.now)?;
-        world.apply(&planned.changes);
+        let digest = digest.to_owned();
+        world.request(ControlRequest::CreateJoinToken { digest, spec })?;
         Ok(cluster_of(&world.store)?.limited_tokens)
     }
 

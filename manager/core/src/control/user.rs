@@ -138,6 +138,8 @@ pub(super) fn remove(store: &Store, name: &str) -> Result<Planned, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::control::ControlRequest;
+    use shoal_proto::level::Feature;
     use shoal_proto::object::UserRole::{Admin, Deployer, Viewer};
 
     use super::*;
@@ -165,9 +167,20 @@ mod tests {
             ..UserCa::default()
         };
 
-        let planned = create(&world.store, &user, &ca).map_err(|failure| failure.message)?;
-        world.apply(&planned.changes);
-        Ok(())
+        send(
+            world,
+            ControlRequest::CreateUser {
+                user: Box::new(user),
+                ca: Box::new(ca),
+            },
+        )
+    }
+
+    fn send(world: &mut World, request: ControlRequest) -> Result<(), String> {
+        world
+            .request(request)
+            .map(drop)
+            .map_err(|failure| failure.message)
     }
 
     #[test]
@@ -193,9 +206,13 @@ mod tests {
 
     fn grant(world: &mut World, name: &str, hosts: &[&str]) -> Result<(), String> {
         let hosts = hosts.iter().map(ToString::to_string).collect();
-        let planned = grant_hosts(&world.store, name, &hosts).map_err(|failure| failure.message)?;
-        world.apply(&planned.changes);
-        Ok(())
+        send(
+            world,
+            ControlRequest::GrantHosts {
+                user: name.to_owned(),
+                hosts,
+            },
+        )
     }
 
     #[test]
@@ -226,7 +243,7 @@ mod tests {
 
     #[test]
     fn only_named_hosts_need_the_level_of_routes() {
-        let mut world = World::with_level(0, shoal_proto::level::Feature::Routes.level() - 1);
+        let mut world = World::with_level(0, Feature::Routes.level() - 1);
         add(&mut world, "ci", Deployer, &["shop"], "").unwrap();
         assert_eq!(grant(&mut world, "ci", &[]), Ok(()));
         assert!(
@@ -238,7 +255,11 @@ mod tests {
         let mut user = world.store.cluster().unwrap().users[0].clone();
         user.spec.name = "other".to_owned();
         user.spec.hosts.insert("a.test".to_owned());
-        assert!(create(&world.store, &user, &UserCa::default()).is_err());
+        let request = ControlRequest::CreateUser {
+            user: Box::new(user),
+            ca: Box::default(),
+        };
+        assert!(send(&mut world, request).is_err());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use shoal_proto::host_network::{
     ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
 };
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Network, Node, NodeState};
+use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Protocol;
 
 use crate::network::encryption;

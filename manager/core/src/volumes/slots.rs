@@ -47,7 +47,7 @@ pub(crate) fn eldest_slot(
     slots: impl Iterator<Item = u64>,
 ) -> Option<u64> {
     let spec = &service.spec;
-    let default = store.cluster()?.default_volume_affinity();
+    let default = store.default_volume_affinity()?;
     if !spec.follows_volumes() || spec.volume_affinity.unwrap_or(default) != VolumeAffinity::Follow
     {
         return None;

@@ -61,7 +61,7 @@ pub const IMPORTS: Need = Named(Feature::EndedTasks, "the import of ended tasks"
 pub const PASSWORDS: Need = Named(Feature::PasswordChanges, "changing a target's password");
 
 /// The match names every request, so a new one does not compile without its row.
-const fn needs_of(request: &ControlRequest) -> &'static [Need] {
+fn needs_of(request: &ControlRequest) -> &'static [Need] {
     use ControlRequest as R;
 
     match request {
@@ -74,12 +74,13 @@ const fn needs_of(request: &ControlRequest) -> &'static [Need] {
         R::DrainNode { .. } | R::SteerService { .. } => &[ROLLOUTS],
         R::DeployStack(_) | R::RollbackStack { .. } | R::RemoveStack(_) => &[STACKS],
         R::CreateJoinToken { .. } | R::RemoveJoinToken(_) => &[TOKENS],
-        R::CreateUser { .. } | R::RemoveUser(_) => &[USERS],
+        R::CreateUser { user, .. } if !user.spec.hosts.is_empty() => &[USERS, HOSTS],
+        R::GrantHosts { hosts, .. } if !hosts.is_empty() => &[USERS, HOSTS],
+        R::CreateUser { .. } | R::GrantHosts { .. } | R::RemoveUser(_) => &[USERS],
         R::UpdateCluster { root: Some(_), .. } => &[ROOT],
         R::Backups(BackupRequest::Password { .. }) => &[BACKUPS, PASSWORDS],
         R::Backups(_) => &[BACKUPS],
         R::JudgeCanaries { .. } | R::Autoscale { .. } => &[DECISIONS],
-        R::GrantHosts { .. } => &[HOSTS],
         R::Problems(_) => &[PROBLEMS],
         R::Receivers(_) => &[RECEIVERS],
         R::Certificates(_) => &[ROUTES],
@@ -115,28 +116,25 @@ const fn needs_of(request: &ControlRequest) -> &'static [Need] {
 /// Fails if the level of the cluster lacks a request, or a part of it.
 pub fn check(store: &Store, request: &ControlRequest) -> Result<(), Failure> {
     meet(store, needs_of(request))?;
-    match (request, store.cluster()) {
-        (ControlRequest::CreateUser { user, .. }, _) if !user.spec.hosts.is_empty() => {
-            meet(store, &[HOSTS])
-        }
-        (
-            ControlRequest::UpdateCluster {
-                spec,
-                root,
-                rotate_unlock_key,
-                ..
-            },
-            Some(cluster),
-        ) => {
-            if spec.auto_lock_managers && (cluster.unlock_key.is_empty() || *rotate_unlock_key) {
-                meet(store, &[AUTOLOCK])?;
-            }
-            match root {
-                Some(root) if root.certificate_pem != cluster.root_ca.certificate_pem => {
-                    check_rotation(store)
-                }
-                _ => Ok(()),
-            }
+    let (
+        ControlRequest::UpdateCluster {
+            spec,
+            root,
+            rotate_unlock_key,
+            ..
+        },
+        Some(cluster),
+    ) = (request, store.cluster())
+    else {
+        return Ok(());
+    };
+
+    if spec.auto_lock_managers && (cluster.unlock_key.is_empty() || *rotate_unlock_key) {
+        meet(store, &[AUTOLOCK])?;
+    }
+    match root {
+        Some(root) if root.certificate_pem != cluster.root_ca.certificate_pem => {
+            check_rotation(store)
         }
         _ => Ok(()),
     }

@@ -50,6 +50,16 @@ pub(crate) fn attracts(volume: &Volume) -> bool {
 }
 
 impl Store {
+    /// Returns the affinity of single replicas and jobs that name none; `None` while the cluster knows no volumes.
+    pub fn default_volume_affinity(&self) -> Option<VolumeAffinity> {
+        let cluster = self.cluster().filter(|_| self.allows(Feature::Volumes))?;
+        Some(match cluster.spec.default_volume_affinity {
+            Some(chosen) => chosen,
+            None if Feature::Volumes.is_in(cluster.first_level) => VolumeAffinity::Follow,
+            None => VolumeAffinity::Preferred,
+        })
+    }
+
     /// Returns the affinity of a service's new tasks, with the cluster's default.
     pub fn volume_affinity(&self, spec: &ServiceSpec) -> VolumeAffinity {
         self.affinity_with(spec, &spec.task.container)
@@ -64,13 +74,8 @@ impl Store {
 
     fn affinity_with(&self, spec: &ServiceSpec, container: &ContainerSpec) -> VolumeAffinity {
         let is_single = spec.is_single() && container.named_volumes().next().is_some();
-        match self
-            .cluster()
-            .filter(|_| is_single && self.allows(Feature::Volumes))
-        {
-            Some(cluster) => spec
-                .volume_affinity
-                .unwrap_or(cluster.default_volume_affinity()),
+        match self.default_volume_affinity().filter(|_| is_single) {
+            Some(default) => spec.volume_affinity.unwrap_or(default),
             None => spec.affinity_of(container),
         }
     }
@@ -78,8 +83,8 @@ impl Store {
     /// Returns how firmly data ties a task to a node, at any level of the cluster; `None` if any node will do.
     pub fn tie_of(&self, task: &Task) -> Option<VolumeAffinity> {
         task.spec.container.named_volumes().next()?;
-        if !self.allows(Feature::Volumes) {
-            return self.home_of(task).map(|(_, affinity)| affinity);
+        if let Some((_, affinity)) = self.home_of(task) {
+            return Some(affinity);
         }
         let ties = self.ties(task);
         (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.affinity)
