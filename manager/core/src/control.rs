@@ -219,17 +219,8 @@ pub fn plan_request(
             spec_version,
             verdict,
             comparison,
-        } => Ok(done(requests::judge(
-            store,
-            *id,
-            *spec_version,
-            *verdict,
-            *comparison,
-            now,
-        ))),
-        ControlRequest::Autoscale { id, step } => {
-            requests::autoscale(store, *id, step, now).map(done)
-        }
+        } => requests::judge(store, *id, *spec_version, *verdict, *comparison, now),
+        ControlRequest::Autoscale { id, step } => requests::autoscale(store, *id, step, now),
         ControlRequest::ReportVolumes { node, report } => {
             Ok(done(volumes::report::changes(store, *node, report)))
         }

@@ -139,11 +139,7 @@ impl Needs {
                 .networks
                 .extend(store.ingress_network().map(|network| network.id));
         }
-        if !can_encrypt(store, node) {
-            needs
-                .networks
-                .retain(|id| encryption::tunnel_of(store, *id).is_none());
-        }
+        needs.networks.retain(|id| old::admits(store, *id, node));
 
         needs
     }
@@ -504,11 +500,7 @@ fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
         nodes.dedup();
     }
     if encryption::tunnel_of(store, network).is_some() {
-        nodes.retain(|id| {
-            store
-                .node(*id)
-                .is_some_and(|node| old::admits(store, network, node))
-        });
+        nodes.retain(|node| old::admits(store, network, *node));
     }
 
     nodes

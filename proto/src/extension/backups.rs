@@ -14,8 +14,6 @@ pub const BACKUP_SCHEDULE: &str = "shoal.backup-schedule";
 pub const VOLUME_COPIES: &str = "shoal.volume-copies";
 pub const VOLUME_COPY_EVERY: &str = "shoal.volume-copy-every";
 
-/// An older release has stored such a label without any check of rights.
-
 pub(super) const GROUP: Group<ServiceSpec> = Group {
     heading: "Storage",
     rows: &[

@@ -21,7 +21,6 @@ pub const ROUTE_SHARED_HOSTS: &str = "shoal.route-shared-hosts";
 pub const ROUTE_TRUSTED_PROXIES: &str = "shoal.route-trusted-proxies";
 pub const UPDATE_PROMOTE: &str = "shoal.update-promote";
 
-/// No label that an older release has stored opens a port, agrees to terms or changes a service.
 const MAX_ITEMS: usize = 256;
 
 pub(super) const SERVICE: Group<ServiceSpec> = Group {

@@ -73,6 +73,7 @@ impl Below {
             own::WAIT_FOR_PORT => Self::Waits(F::Listening),
             own::STOP_DELAY => Self::RefusedIfNew(F::StopDelay, Applied),
             own::JOB_TIMEOUT => Self::RefusedIfNew(F::Problems, Renamed),
+            // An older release has stored such a label without any check of rights.
             backups::BACKUP
             | backups::BACKUP_COMMAND
             | backups::BACKUP_KEEP
@@ -80,6 +81,7 @@ impl Below {
             | backups::BACKUP_SCHEDULE
             | backups::VOLUME_COPIES
             | backups::VOLUME_COPY_EVERY => Self::RefusedIfNew(F::Backups, Renamed),
+            // No label that an older release has stored opens a port, agrees to terms or changes a service.
             routes::ACME_AGREE
             | routes::ACME_DIRECTORY
             | routes::ACME_EMAIL

@@ -12,6 +12,7 @@ use shoal_proto::rollout::{Comparison, Hold, Verdict};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
+use super::{Planned, done};
 use crate::services::decisions::{figures, shortage};
 use crate::services::revision::{self, Rollback};
 use crate::slot::direction::{awaits_verdict, hold, is_unfinished};
@@ -31,20 +32,20 @@ pub(super) fn judge(
     verdict: Verdict,
     seen: Comparison,
     now: Timestamp,
-) -> Vec<Change> {
+) -> Result<Planned, Failure> {
     let is_current = |one: &&Arc<Service>| one.spec_version == spec_version && awaits_verdict(one);
     let Some(service) = find(store, id).filter(is_current) else {
-        return Vec::new();
+        return Ok(done(Vec::new()));
     };
 
     let mut judged = match verdict {
         Verdict::RollBack => roll_back(store, service, seen, now),
-        _ if hold(service) != Some(Hold::Canary) => return Vec::new(),
+        _ if hold(service) != Some(Hold::Canary) => return Ok(done(Vec::new())),
         Verdict::Promote => promote(store, service, seen, now),
         Verdict::Wait => wait(service, seen),
     };
     status_of(&mut judged).comparison = Some(seen);
-    vec![Change::update(judged)]
+    Ok(done(vec![Change::update(judged)]))
 }
 
 fn status_of(service: &mut Service) -> &mut UpdateStatus {
@@ -91,9 +92,9 @@ pub(super) fn autoscale(
     id: ServiceId,
     step: &Step,
     now: Timestamp,
-) -> Result<Vec<Change>, Failure> {
+) -> Result<Planned, Failure> {
     let Some(service) = find(store, id).filter(|service| fits(service, step)) else {
-        return Ok(Vec::new());
+        return Ok(done(Vec::new()));
     };
 
     let mut scaled = revision::scale(service, step.to);
@@ -102,7 +103,7 @@ pub(super) fn autoscale(
         at: now,
         ..step.clone()
     }));
-    Ok(vec![Change::update(scaled)])
+    Ok(done(vec![Change::update(scaled)]))
 }
 
 fn fits(service: &Service, step: &Step) -> bool {

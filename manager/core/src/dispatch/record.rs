@@ -21,6 +21,7 @@ use super::backends::Backends;
 use crate::network::allocator::former_networks;
 use crate::network::encryption::tunnel_of;
 use crate::network::hosts::{answers_probes, data_address};
+use crate::network::old;
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.
@@ -192,9 +193,7 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
 /// Returns a node's end of the tunnel, if the node is on this encrypted network.
 pub(super) fn peer(store: &Store, network: NetworkId, id: NodeId) -> Option<AssignmentItem> {
     tunnel_of(store, network)?;
-    let node = store
-        .node(id)
-        .filter(|node| crate::network::old::admits(store, network, node))?;
+    let node = store.node(id).filter(|_| old::admits(store, network, id))?;
     let is_on_mesh = node.ingress_address.is_some() && store.network(network)?.spec.ingress;
     if !is_on_mesh && !store.is_node_on_network(id, network) {
         return None;

@@ -5,10 +5,11 @@
 //! refused, and the scheduler avoids it. The dispatcher withholds such a network in any case.
 
 use shoal_proto::error::Failure;
-use shoal_proto::id::NetworkId;
+use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Network, Node};
 
+use super::allocator::members;
 use super::encryption::tunnel_of;
 use crate::store::Store;
 
@@ -27,8 +28,10 @@ pub(crate) fn needed_feature(network: &Network) -> Option<Feature> {
 }
 
 /// Returns whether the release of a node allows it to have a network.
-pub(crate) fn admits(store: &Store, network: NetworkId, node: &Node) -> bool {
-    node.supports(Feature::Encryption) || tunnel_of(store, network).is_none()
+pub(crate) fn admits(store: &Store, network: NetworkId, node: NodeId) -> bool {
+    let node = store.node(node);
+    node.is_some_and(|node| node.supports(Feature::Encryption))
+        || tunnel_of(store, network).is_none()
 }
 
 /// Returns whether the release of a node would reach only the first subnet of the routing mesh.
@@ -45,7 +48,7 @@ pub(crate) fn check_attachment(
     node: &Node,
 ) -> Result<(), Failure> {
     if needed_feature(network).is_none_or(|feature| node.supports(feature))
-        && admits(store, network.id, node)
+        && admits(store, network.id, node.id)
     {
         return Ok(());
     }
@@ -84,13 +87,4 @@ pub(crate) fn check_support(store: &Store, network: &Network) -> Result<(), Stri
     } else {
         Ok(())
     }
-}
-
-fn members<'a>(store: &'a Store, network: &'a Network) -> impl Iterator<Item = &'a Node> {
-    let with_tasks = store
-        .nodes_on_network(network.id)
-        .filter_map(|id| store.node(id));
-    let routers = store.nodes().take_while(|_| network.spec.ingress);
-    let routers = routers.filter(|node| node.ingress_address.is_some());
-    with_tasks.chain(routers).map(AsRef::as_ref)
 }

@@ -141,6 +141,18 @@ pub(crate) fn check_addition(
     check_fit(network, subnets, subnet)
 }
 
+pub(in crate::network) fn members<'a>(
+    store: &'a Store,
+    network: &'a Network,
+) -> impl Iterator<Item = &'a Node> {
+    let with_tasks = store
+        .nodes_on_network(network.id)
+        .filter_map(|id| store.node(id));
+    let routers = store.nodes().take_while(|_| network.spec.ingress);
+    let routers = routers.filter(|node| node.ingress_address.is_some());
+    with_tasks.chain(routers).map(AsRef::as_ref)
+}
+
 fn check_fit(network: &Network, subnets: Subnets<'_>, subnet: Ipv4Net) -> Result<(), String> {
     let all = subnets.ipv4().map(|one| one.subnet).chain([subnet]);
     let longest = longest_ipv6_prefix(all.clone());

@@ -90,7 +90,8 @@ fn of_encryption(store: &Store, node: &Node) -> Option<Problem> {
 
     let mesh = store.ingress_network();
     let reported = node.reported_key();
-    let message = if mesh.is_some_and(|mesh| !crate::network::old::admits(store, mesh.id, node)) {
+    let message = if mesh.is_some_and(|mesh| !crate::network::old::admits(store, mesh.id, node.id))
+    {
         "the release on this node is too old for the encrypted routing mesh: upgrade the node"
     } else if reported.is_some() && reported != node.tunnel.map(|end| end.key) {
         "this node reports the encryption key of another node: run `swarm update --rotate-encryption-keys`"
