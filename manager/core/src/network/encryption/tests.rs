@@ -247,7 +247,8 @@ fn an_old_node_that_joins_later_gets_nothing_encrypted_until_its_upgrade() {
 #[test]
 fn encryption_needs_its_level() {
     let mut world = World::with_level(1, 2);
-    let refusal = check_network(&encrypted("closed"), &world.store).unwrap_err();
+    let refusal =
+        crate::services::validate::network(&encrypted("closed"), &world.store).unwrap_err();
     assert!(refusal.message.contains("needs level 3"), "{refusal}");
     assert!(change(&mut world, |spec| spec.covers_all = true).is_err());
 }
