@@ -23,14 +23,13 @@ mod counts;
 mod difference;
 mod digest;
 pub(crate) mod draft;
-mod former_homes;
-mod homes;
 mod images;
 mod index;
 mod kinds;
 pub(crate) mod listening;
 mod log;
 pub mod newer;
+pub mod old;
 pub mod plan;
 mod problems;
 mod relation;
@@ -57,22 +56,21 @@ use shoal_proto::spec::Protocol;
 
 pub use apply::Applied;
 pub use backups::no_target;
-pub use homes::Home;
-pub(crate) use homes::shares_volume;
 pub use index::NodeUsage;
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
+pub use old::homes::Home;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
 pub(crate) use stacks::stack_name;
 pub use volumes::Ties;
-pub(crate) use volumes::{attracts, handed_over, nodes_of};
+pub(crate) use volumes::{attracts, handed_over, nodes_of, shares_volume};
 
 #[cfg(test)]
 pub(crate) use tests::check_indexes;
 
 use self::change::{Object, ObjectKey};
 use address::AddressSpace;
-use former_homes::FormerHomes;
+use old::former_homes::FormerHomes;
 use index::{Index, PlacementCount};
 use log::ChangeLog;
 use table::Table;

@@ -19,7 +19,6 @@ use shoal_api_types::AdvisoryChange;
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Node;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -122,7 +121,8 @@ async fn deliver(
         return last.clone();
     }
 
-    let (result, pause) = match digest_of(manager, peer).await {
+    let digest: Result<Digest, _> = remote::fetch(manager, peer.id, "/advisories/digest").await;
+    let (result, pause) = match digest {
         Ok(digest) if digest.checksum() == checksum => (Ok(()), REPEAT_AFTER),
         Ok(digest) => (send(store, manager, peer.id, digest).await, REPEAT_AFTER),
         Err(failure) => (Err(failure), Duration::ZERO),
@@ -132,13 +132,6 @@ async fn deliver(
         repeat_at: Instant::now() + pause,
         result,
     }
-}
-
-async fn digest_of(manager: &ManagerHandle, peer: &Node) -> Result<Digest, Failure> {
-    if !peer.supports(Feature::Scans) {
-        return Err(Failure::unavailable("the node needs an upgrade"));
-    }
-    remote::fetch(manager, peer.id, "/advisories/digest").await
 }
 
 async fn send(

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use shoal_proto::autoscale::Step;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::rollout::{Comparison, Hold, Verdict};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
+use super::{Planned, done};
 use crate::services::decisions::{figures, shortage};
 use crate::services::revision::{self, Rollback};
 use crate::slot::direction::{awaits_verdict, hold, is_unfinished};
@@ -20,10 +20,9 @@ use crate::store::Store;
 use crate::store::change::Change;
 
 /// Returns `None` if the service is gone, or if the store may be an old backup.
-fn find(store: &Store, id: ServiceId) -> Result<Option<&Arc<Service>>, Failure> {
-    store.require(Feature::Routes, "deciding by the load")?;
+fn find(store: &Store, id: ServiceId) -> Option<&Arc<Service>> {
     let found = store.service(id);
-    Ok(found.filter(|service| !service.pending_delete && !store.is_unconfirmed()))
+    found.filter(|service| !service.pending_delete && !store.is_unconfirmed())
 }
 
 pub(super) fn judge(
@@ -33,20 +32,20 @@ pub(super) fn judge(
     verdict: Verdict,
     seen: Comparison,
     now: Timestamp,
-) -> Result<Vec<Change>, Failure> {
+) -> Result<Planned, Failure> {
     let is_current = |one: &&Arc<Service>| one.spec_version == spec_version && awaits_verdict(one);
-    let Some(service) = find(store, id)?.filter(is_current) else {
-        return Ok(Vec::new());
+    let Some(service) = find(store, id).filter(is_current) else {
+        return Ok(done(Vec::new()));
     };
 
     let mut judged = match verdict {
         Verdict::RollBack => roll_back(store, service, seen, now),
-        _ if hold(service) != Some(Hold::Canary) => return Ok(Vec::new()),
+        _ if hold(service) != Some(Hold::Canary) => return Ok(done(Vec::new())),
         Verdict::Promote => promote(store, service, seen, now),
         Verdict::Wait => wait(service, seen),
     };
     status_of(&mut judged).comparison = Some(seen);
-    Ok(vec![Change::update(judged)])
+    Ok(done(vec![Change::update(judged)]))
 }
 
 fn status_of(service: &mut Service) -> &mut UpdateStatus {
@@ -93,9 +92,9 @@ pub(super) fn autoscale(
     id: ServiceId,
     step: &Step,
     now: Timestamp,
-) -> Result<Vec<Change>, Failure> {
-    let Some(service) = find(store, id)?.filter(|service| fits(service, step)) else {
-        return Ok(Vec::new());
+) -> Result<Planned, Failure> {
+    let Some(service) = find(store, id).filter(|service| fits(service, step)) else {
+        return Ok(done(Vec::new()));
     };
 
     let mut scaled = revision::scale(service, step.to);
@@ -104,7 +103,7 @@ pub(super) fn autoscale(
         at: now,
         ..step.clone()
     }));
-    Ok(vec![Change::update(scaled)])
+    Ok(done(vec![Change::update(scaled)]))
 }
 
 fn fits(service: &Service, step: &Step) -> bool {

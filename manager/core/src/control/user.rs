@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
 use shoal_proto::route::parse_host;
 
@@ -49,12 +48,11 @@ fn check_stacks(spec: &UserSpec) -> Result<(), Failure> {
     }
 }
 
-fn check_hosts(store: &Store, spec: &UserSpec) -> Result<(), Failure> {
+fn check_hosts(spec: &UserSpec) -> Result<(), Failure> {
     if spec.hosts.is_empty() {
         return Ok(());
     }
 
-    store.require(Feature::Routes, "a host for routes")?;
     if spec.role != UserRole::Deployer {
         return Err(Failure::invalid(format!(
             "{} has the role {}: only a deployer is granted hosts",
@@ -89,7 +87,6 @@ fn position(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
 }
 
 fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
-    store.require(Feature::Users, "a user")?;
     let cluster = store.cluster().map(|cluster| Cluster::clone(cluster));
     cluster.ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))
 }
@@ -99,7 +96,7 @@ pub(super) fn create(store: &Store, user: &User, ca: &UserCa) -> Result<Planned,
     let name = &user.spec.name;
     check_name(name)?;
     check_stacks(&user.spec)?;
-    check_hosts(store, &user.spec)?;
+    check_hosts(&user.spec)?;
 
     if cluster.users.iter().any(|other| other.spec.name == *name) {
         return Err(Failure::conflict(format!("user {name} already exists")));
@@ -128,7 +125,7 @@ pub(super) fn grant_hosts(
     let index = position(&cluster, name)?;
     let spec = &mut cluster.users[index].spec;
     spec.hosts.clone_from(hosts);
-    check_hosts(store, spec)?;
+    check_hosts(spec)?;
     Ok(one(Change::update(cluster), Reply::Done))
 }
 
@@ -141,6 +138,8 @@ pub(super) fn remove(store: &Store, name: &str) -> Result<Planned, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::control::ControlRequest;
+    use shoal_proto::level::Feature;
     use shoal_proto::object::UserRole::{Admin, Deployer, Viewer};
 
     use super::*;
@@ -168,9 +167,20 @@ mod tests {
             ..UserCa::default()
         };
 
-        let planned = create(&world.store, &user, &ca).map_err(|failure| failure.message)?;
-        world.apply(&planned.changes);
-        Ok(())
+        send(
+            world,
+            ControlRequest::CreateUser {
+                user: Box::new(user),
+                ca: Box::new(ca),
+            },
+        )
+    }
+
+    fn send(world: &mut World, request: ControlRequest) -> Result<(), String> {
+        world
+            .request(request)
+            .map(drop)
+            .map_err(|failure| failure.message)
     }
 
     #[test]
@@ -196,9 +206,13 @@ mod tests {
 
     fn grant(world: &mut World, name: &str, hosts: &[&str]) -> Result<(), String> {
         let hosts = hosts.iter().map(ToString::to_string).collect();
-        let planned = grant_hosts(&world.store, name, &hosts).map_err(|failure| failure.message)?;
-        world.apply(&planned.changes);
-        Ok(())
+        send(
+            world,
+            ControlRequest::GrantHosts {
+                user: name.to_owned(),
+                hosts,
+            },
+        )
     }
 
     #[test]
@@ -241,7 +255,11 @@ mod tests {
         let mut user = world.store.cluster().unwrap().users[0].clone();
         user.spec.name = "other".to_owned();
         user.spec.hosts.insert("a.test".to_owned());
-        assert!(create(&world.store, &user, &UserCa::default()).is_err());
+        let request = ControlRequest::CreateUser {
+            user: Box::new(user),
+            ca: Box::default(),
+        };
+        assert!(send(&mut world, request).is_err());
     }
 
     #[test]

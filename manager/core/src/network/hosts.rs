@@ -9,7 +9,7 @@ use shoal_proto::host_network::{
     ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
 };
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Network, Node, NodeState};
+use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Protocol;
 
 use crate::network::encryption;
@@ -32,13 +32,6 @@ pub(crate) fn data_address(node: &Node) -> Option<std::net::IpAddr> {
 /// Returns whether a missing answer of the node to a probe means that the data path is faulty.
 pub(crate) fn answers_probes(node: &Node) -> bool {
     node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)
-}
-
-/// Returns whether the release of a node would reach only the first subnet of the routing mesh.
-pub(crate) fn is_too_old_for(mesh: &Network, node: &Node) -> bool {
-    mesh.needed_feature() == Some(Feature::Growth)
-        && node.description.is_some()
-        && !node.supports(Feature::Growth)
 }
 
 /// Returns the networks that the hosts use: their bridges, their contacts, and those of their routes that count.

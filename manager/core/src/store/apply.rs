@@ -3,7 +3,7 @@
 //!
 //! ## Design notes
 //! Managers of release 485eb5d apply the same entries, and have to accept the same ones. They do not
-//! know the fields in [`super::newer`]. So a patch that changes nothing but these fields leaves the
+//! know the fields in [`first_release`]. So a patch that changes nothing but these fields leaves the
 //! version of the object as it is.
 
 use std::collections::BTreeMap;
@@ -18,8 +18,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::template;
 use shoal_proto::time::Timestamp;
 
+use super::Store;
 use super::log::Event;
-use super::{Store, newer};
+use super::newer::Restrict;
+use super::old::first_release;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
     TaskPatch,
@@ -248,7 +250,10 @@ impl Store {
 
     fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<(), ApplyError> {
         let before = self.node(after.id).map(Arc::as_ref);
-        self.track_availability(now, before, &mut after);
+        if self.allows(Feature::Rollouts) {
+            self.track_availability(now, before, &mut after);
+            after.drain.restrict(self.level());
+        }
         after.tunnel = self.index.tunnel_ends.end_of(before, &after);
         self.put_indexed(now, after.into())
     }
@@ -296,8 +301,11 @@ impl Store {
             self.set_stop_delay(before, &mut after);
         }
         self.learn_listening(&after);
-        self.track_home(before.as_deref(), &mut after);
-        self.track_volumes(now, before.as_deref(), &mut after);
+        if self.allows(Feature::Volumes) {
+            self.track_volumes(now, before.as_deref(), &mut after);
+        } else {
+            self.track_home(before.as_deref(), &mut after);
+        }
         self.index.task_changed(before.as_deref(), Some(&after))?;
         self.replace(before.map(Object::Task), after.into());
         Ok(true)
@@ -477,7 +485,7 @@ impl Store {
         if after == **before {
             return Ok(false);
         }
-        if newer::is_same_service(before, &after) {
+        if first_release::is_same_service(before, &after) {
             self.replace(Some(Arc::clone(before).into()), after.into());
             return Ok(true);
         }
@@ -522,7 +530,7 @@ impl Store {
         if after == **before {
             return Ok(false);
         }
-        if newer::is_same_node(before, &after) {
+        if first_release::is_same_node(before, &after) {
             self.replace(Some(Arc::clone(before).into()), after.into());
             return Ok(true);
         }

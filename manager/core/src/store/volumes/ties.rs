@@ -53,6 +53,16 @@ pub(crate) fn attracts(volume: &Volume) -> bool {
 }
 
 impl Store {
+    /// Returns the affinity of single replicas and jobs that name none; `None` while the cluster knows no volumes.
+    pub fn default_volume_affinity(&self) -> Option<VolumeAffinity> {
+        let cluster = self.cluster().filter(|_| self.allows(Feature::Volumes))?;
+        Some(match cluster.spec.default_volume_affinity {
+            Some(chosen) => chosen,
+            None if Feature::Volumes.is_in(cluster.first_level) => VolumeAffinity::Follow,
+            None => VolumeAffinity::Preferred,
+        })
+    }
+
     /// Returns the affinity of a service's new tasks, with the cluster's default.
     pub fn volume_affinity(&self, spec: &ServiceSpec) -> VolumeAffinity {
         self.affinity_with(spec, &spec.task.container)
@@ -67,13 +77,8 @@ impl Store {
 
     fn affinity_with(&self, spec: &ServiceSpec, container: &ContainerSpec) -> VolumeAffinity {
         let is_single = spec.is_single() && container.named_volumes().next().is_some();
-        match self
-            .cluster()
-            .filter(|_| is_single && self.allows(Feature::Volumes))
-        {
-            Some(cluster) => spec
-                .volume_affinity
-                .unwrap_or(cluster.default_volume_affinity()),
+        match self.default_volume_affinity().filter(|_| is_single) {
+            Some(default) => spec.volume_affinity.unwrap_or(default),
             None => spec.affinity_of(container),
         }
     }
@@ -81,8 +86,8 @@ impl Store {
     /// Returns how firmly data ties a task to a node, at any level of the cluster; `None` if any node will do.
     pub fn tie_of(&self, task: &Task) -> Option<VolumeAffinity> {
         task.spec.container.named_volumes().next()?;
-        if !self.allows(Feature::Volumes) {
-            return self.home_of(task).map(|(_, affinity)| affinity);
+        if let Some((_, affinity)) = self.home_of(task) {
+            return Some(affinity);
         }
         let ties = self.ties(task);
         (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.affinity)
@@ -113,7 +118,7 @@ impl Store {
     }
 
     /// `last_name` stands in for the hostname of a removed node. Returns `None` for a template that nodes reject.
-    pub(super) fn volume_name(
+    pub(in crate::store) fn volume_name(
         &self,
         task: &Task,
         mount: &Mount,
@@ -213,7 +218,7 @@ impl Store {
     }
 
     /// A slot has left its volume only when a task has started elsewhere, so an arrival comes second.
-    pub(super) fn own_volume(&self, task: &Task, mount: &Mount) -> Option<&Arc<Volume>> {
+    pub(in crate::store) fn own_volume(&self, task: &Task, mount: &Mount) -> Option<&Arc<Volume>> {
         let usage = |volume: &Volume| volume.usage(&task.service_name, task.slot);
         self.volumes_of_slot(&task.service_name, task.slot)
             .filter(|volume| {
