@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { abridged, bytes, span } from "../web/model/format.js";
-import { concerns, healthOf, volumeHealth } from "../web/model/health.js";
+import { concerns, healthOf, stateOf } from "../web/model/health.js";
 import { Lines } from "../web/model/lines.js";
 import { LogDecoder } from "../web/model/log.js";
 import { ofSection, pathOf, unlisted } from "../web/model/problems.js";
@@ -153,10 +153,8 @@ test("many warnings take one line", () => {
   assert.deepEqual([[], ["a"], [..."abcde"]].map(abridged), ["", "a", "a; b; and 3 more"]);
 });
 
-test("a volume is a problem if a service misses it, or it cannot move", () => {
-  const tone = (State = "", IsNeeded = true, MoveError = "") =>
-    volumeHealth({ State, IsNeeded, MoveError }).tone;
-  assert.deepEqual([tone("unavailable"), tone("unavailable", false)], ["bad", "idle"]);
-  assert.deepEqual([tone("in use"), tone("in use", true, "no space")], ["good", "warn"]);
-  assert.equal(tone("left behind"), "warn");
+test("a volume keeps its state if the daemon does not rate it", () => {
+  const rated = stateOf({ State: "left behind", Urgency: "warn" });
+  assert.deepEqual([rated.tone, rated.label], ["warn", "Left behind"]);
+  assert.deepEqual(stateOf({ State: "in use" }), { tone: "idle", label: "In use", reason: "" });
 });

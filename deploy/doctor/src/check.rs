@@ -1,4 +1,4 @@
-//! The table of all checks. Scripts rely on the ids, so an id never changes.
+//! The table of the checks of hosts and settings. Scripts rely on the ids, so an id never changes.
 
 use crate::finding::{Finding, Object, Severity};
 
@@ -29,16 +29,13 @@ impl Check {
     }
 }
 
-/// The checks whose cures stop tasks: by a new spec, a move of a volume, a reboot, or a new membership.
-const RESTARTING: [Check; 14] = [
+/// The checks whose cures stop tasks: by a new spec, a reboot, or a new membership.
+const RESTARTING: [Check; 11] = [
     KERNEL_VERSION,
     KERNEL_FEATURE,
     KERNEL_OPTION,
     CGROUPS,
     ADDRESS_FAMILY,
-    VOLUME_LEFT,
-    VOLUME_MOVE,
-    BACKUP_NODE,
     SERVICE_LABEL,
     SERVICE_LOGS,
     SERVICE_PRIVILEGED,
@@ -146,60 +143,16 @@ checks! {
          key";
     PLAIN_OVERLAY = "plain-overlay", Warning,
         "an overlay network sends unencrypted traffic over public addresses";
-    NETWORK_FULL = "network-full", Warning,
-        "an overlay network has used 80 % of its addresses, and does not grow by itself";
     LEVEL_HELD = "level-held", Note,
         "the level is held for the way back from an upgrade: finish it once you trust the release";
-
-    // Problems
-    NODE_DOWN = "node-down", Error,
-        "a node is down, or the other managers cannot reach it";
-    NODE_FAULT = "node-fault", Warning,
-        "a node cannot serve a port, a route or a network";
-    MAJORITY = "majority-at-risk", Warning,
-        "the loss of one more manager stops the cluster: bring the missing ones back";
-    SERVICE_DOWN = "service-down", Error,
-        "a service has no running task";
-    SERVICE_DEGRADED = "service-degraded", Warning,
-        "a service lacks tasks, or they keep crashing";
-    UPDATE_FAILED = "update-failed", Error,
-        "an update has failed, and was not taken back";
-    UPDATE_ROLLED_BACK = "update-undone", Warning,
-        "a service does not run its last update";
-    JOB_FAILED = "job-failed", Error,
-        "a job fails, or is stuck";
-    RECEIVER = "receiver", Warning,
-        "messages about problems do not arrive";
 
     // Volumes
     VOLUME_DEFAULT = "volume-default", Note,
         "by default, a single replica starts without its data if its node is lost";
-    VOLUME_LEFT = "volume-left", Warning,
-        "a service has left data behind: return to it, or give it up with `shoal volume forget`";
-    VOLUME_AWAITED = "volume-awaited", Error,
-        "a task waits for its volume";
-    VOLUME_MOVE = "volume-move", Warning,
-        "a volume could not move: remove the cause, and move it again";
-    BACKUP_FAILED = "backup-failed", Error,
-        "a backup has failed or is late";
-    BACKUP_NODE = "backup-node", Warning,
-        "the loss of one node would lose both a volume and its backups";
     BACKUP_PASSWORD = "backup-password", Error,
         "the password of a backup target is the first line of a PEM file, which everybody knows";
     BACKUP_PASSWORD_CHANGE = "backup-password-change", Warning,
         "the change of a target's password has not ended, so the former one may still open it";
-    STANDBY_COPY = "standby-copy", Warning,
-        "a standby copy has failed, is late, or has no node";
-    RESTORE_UNCONFIRMED = "restore-unconfirmed", Warning,
-        "the cluster was restored from a target, and waits to be told that this is no rehearsal";
-
-    // Routes
-    ROUTE_TERMS = "route-terms", Error,
-        "a host gets no certificate until an admin agrees to the authority's terms";
-    ROUTE_CERTIFICATE = "route-certificate", Error,
-        "a host has no valid certificate, so its clients fail: remove the cause first";
-    ROUTE_RENEWAL = "route-renewal", Warning,
-        "the certificate of a host is still valid, but was not renewed: remove the cause first";
 
     // Services
     SERVICE_LABEL = "service-label", Warning,

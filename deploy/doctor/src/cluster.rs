@@ -6,13 +6,10 @@ mod clocks;
 mod managers;
 mod passwords;
 mod paths;
-mod problems;
-mod routes;
 mod services;
 mod stack_file;
 #[cfg(test)]
 mod tests;
-mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +18,6 @@ use std::sync::Arc;
 use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::User;
-use shoal_proto::problem::Problem;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
@@ -29,10 +25,8 @@ pub use self::answer::{Answer, FailedDial};
 pub use self::backup_passwords::PasswordFault;
 pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
-pub use self::routes::{CertificateFault, CertificateTrouble};
-pub use self::volumes::{VolumeFault, VolumeTrouble};
 use crate::certificate::Validity;
-use crate::check::{NETWORK_FULL, NODE_NOT_CHECKED};
+use crate::check::{NODE_NOT_CHECKED, VOLUME_DEFAULT};
 use crate::finding::{Finding, Object, Report, Scope};
 use crate::shell::INSTALL_RELEASE;
 
@@ -51,13 +45,12 @@ pub struct Cluster {
     pub services: Vec<Service>,
     /// The affinity of single replicas that name none; `None` while the cluster's level knows no volumes.
     pub default_affinity: Option<VolumeAffinity>,
-    /// Whether the cluster's state goes to a backup target, whose own troubles are among those of the volumes.
+    /// Whether the cluster's state goes to a backup target, whose failures are among the troubles.
     pub has_state_target: bool,
     /// By the name of the backup target.
     pub backup_passwords: BTreeMap<String, PasswordFault>,
-    pub volume_troubles: Vec<VolumeTrouble>,
-    pub certificate_troubles: Vec<CertificateTrouble>,
-    pub problems: Vec<Problem>,
+    /// The faults that the manager has found in its store.
+    pub troubles: Vec<Finding>,
 }
 
 #[derive(Debug, Clone)]
@@ -99,8 +92,6 @@ pub struct Overlay {
     pub name: String,
     pub is_encrypted: bool,
     pub nodes: BTreeSet<NodeId>,
-    /// The use of a network that is nearly full and cannot grow by itself, and the command that helps.
-    pub shortage: Option<(String, String)>,
 }
 
 #[derive(Debug, Clone)]
@@ -140,18 +131,25 @@ impl Cluster {
         findings.extend(managers::check(self));
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
-        findings.extend(self.overlays.iter().filter_map(|overlay| {
-            let (detail, cure) = overlay.shortage.as_ref()?;
-            Some(NETWORK_FULL.found(&Object::new("network", &overlay.name), detail, cure))
-        }));
         findings.extend(services::check(self));
-        findings.extend(volumes::check(self));
+        findings.extend(self.check_default_affinity());
         findings.extend(self.backup_passwords.iter().map(backup_passwords::check));
-        findings.extend(self.certificate_troubles.iter().map(routes::check));
-        findings.extend(problems::check(&self.problems, &findings));
+
+        // The check of a path has more facts. Either end may report its fault, so the objects need not be equal.
+        let of_paths = ["port-blocked", "address-family", "path-mtu"];
+        let has_faulty_path = findings.iter().any(|one| of_paths.contains(&&*one.check));
+        let is_new = |one: &&Finding| !has_faulty_path || one.check != "node-fault";
+        findings.extend(self.troubles.iter().filter(is_new).cloned());
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
         Report::new(Scope::Cluster, Vec::from_iter(names), findings)
+    }
+
+    fn check_default_affinity(&self) -> Option<Finding> {
+        let is_chosen = self.spec.default_volume_affinity.is_some();
+        let cure = "shoal swarm update --default-volume-affinity follow";
+        (self.default_affinity == Some(VolumeAffinity::Preferred) && !is_chosen)
+            .then(|| VOLUME_DEFAULT.found(&Object::cluster(), "", cure))
     }
 
     fn answers(&self) -> impl Iterator<Item = (&Node, &Answer)> {

@@ -37,7 +37,7 @@ pub struct Object {
 }
 
 impl Object {
-    pub(crate) fn new(kind: &str, name: &str) -> Self {
+    pub fn new(kind: &str, name: &str) -> Self {
         Self {
             kind: kind.to_owned(),
             name: name.to_owned(),

@@ -4,6 +4,7 @@
 //! - `check` is the table of all checks. A check has one message for all objects, so equal findings can be grouped.
 //! - Each node checks its own [`host`] and sends findings, not facts. So a node can have checks that its manager
 //!   does not know. The manager adds the checks that need the store or several nodes ([`cluster`]).
+//! - The faults that the store shows arrive as findings, from the catalogue of troubles in `manager/core`.
 //! - A fact that cannot be gathered is a finding, too, so that silence always means health.
 
 mod certificate;

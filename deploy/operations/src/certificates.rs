@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::select_all;
 use shoal_acme::inspect;
 use shoal_manager::ManagerHandle;
-use shoal_manager_core::network::certificates::{self, Job, State, Status, due};
+use shoal_manager_core::network::certificates::{self, Job, Period, Statuses, due};
 use shoal_manager_core::network::routes::presented;
 use shoal_manager_core::store::Store;
 use shoal_node::control::NodeControl;
@@ -22,8 +22,6 @@ use tokio_util::task::AbortOnDropHandle;
 use self::work::Work;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The longest time before its end from which an own certificate is reported.
-const LONGEST_NOTICE: Duration = Duration::from_hours(30 * 24);
 
 struct Running {
     job: Job,
@@ -98,33 +96,14 @@ async fn turn(manager: &ManagerHandle, running: &mut Vec<Running>) {
     }
 }
 
-/// Returns the result of [`certificates::status`], with the expiry of an own certificate filled in. Such a one has a
-/// message shortly before its end.
-pub fn status(store: &Store, host: &str, now: Timestamp) -> Option<Status> {
-    let mut status = certificates::status(store, host, now)?;
-    if status.state != State::Own {
-        return Some(status);
-    }
-
-    let facts = inspect(&presented(store, host).unwrap_or_default(), [host]);
-    let trouble = match facts {
-        Ok(facts) => {
-            status.not_after = facts.not_after;
-            let notice = (facts.not_after.since(facts.not_before) / 5).min(LONGEST_NOTICE);
-            if facts.not_after <= now {
-                status.state = State::Expired;
-                format!("expired at {}", facts.not_after)
-            } else if facts.not_after <= now.after(notice) {
-                format!("ends at {}", facts.not_after)
-            } else {
-                return Some(status);
-            }
-        }
-        Err(flaw) => {
-            status.state = State::Failing;
-            format!("is useless: {flaw}")
-        }
-    };
-    status.message = format!("the own certificate of {host} {trouble}; replace its secret");
-    Some(status)
+/// Returns the states of all hosts with HTTPS. Checks the key of each own certificate, which takes some time.
+pub fn statuses(store: &Store, now: Timestamp) -> Statuses {
+    certificates::statuses(store, now, |host| {
+        let facts = inspect(&presented(store, host).unwrap_or_default(), [host]);
+        let facts = facts.map_err(|flaw| flaw.to_string())?;
+        Ok(Period {
+            not_before: facts.not_before,
+            not_after: facts.not_after,
+        })
+    })
 }

@@ -26,16 +26,18 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns the present problems; `members` is `None` without a leader. Reads every node and service, so a large
 /// cluster needs a thread that may block.
 pub fn find(store: &Store, members: Option<&[MemberStatus]>, now: Timestamp) -> Vec<Problem> {
+    problems::find(store, &outside(store, members, now), now)
+}
+
+pub fn outside(store: &Store, members: Option<&[MemberStatus]>, now: Timestamp) -> Outside {
     let voters = |members: &[MemberStatus]| {
         let voters = members.iter().filter(|member| !member.joining);
         voters.map(|one| (one.node_id, fault_of(one))).collect()
     };
-    let status = |host: &str| Some((host.to_owned(), certificates::status(store, host, now)?));
-    let outside = Outside {
+    Outside {
         voters: members.map(voters),
-        certificates: store.routed_hosts().filter_map(status).collect(),
-    };
-    problems::find(store, &outside, now)
+        certificates: certificates::statuses(store, now),
+    }
 }
 
 const fn fault_of(member: &MemberStatus) -> Option<ManagerFault> {

@@ -5,6 +5,7 @@ mod measure;
 
 use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeStandby, VolumeState};
 use shoal_manager_core::data::backups::backed_up_at;
+use shoal_manager_core::report::health::volume_urgency;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
 use shoal_proto::object::{MovePhase, Service, StandbyCopy, Usage, Volume};
@@ -28,6 +29,7 @@ fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
         node_id: volume.node.to_string(),
         node: volume.node_name.to_string(),
         state: shown_state(state),
+        urgency: volume_urgency(store, volume, state).as_str().to_owned(),
         message,
         services: services.map(|service| service.spec.name.clone()).collect(),
         is_needed: store.is_volume_needed(volume),

@@ -26,7 +26,10 @@ use shoal_proto::time::Timestamp;
 
 pub(crate) use self::volumes::{Disks, Link};
 use crate::control::{Context, initial_networks, plan_request};
+use crate::network::certificates::{Period, Statuses, statuses};
 use crate::reconcile::{Dirty, Planner, plan_all};
+use crate::report::diagnosis::Diagnosis;
+use crate::report::health::ServiceHealth;
 use crate::report::problems::{self, Outside};
 use crate::store::change::Change;
 use crate::store::newer::LEVEL;
@@ -519,6 +522,33 @@ impl World {
         };
         self.request(ControlRequest::Report(vec![report]))
             .expect("reported");
+    }
+
+    /// Returns the states of the hosts with HTTPS. Own certificates never end.
+    pub(crate) fn certificates(&self) -> Statuses {
+        let period = Period {
+            not_before: Timestamp::ZERO,
+            not_after: Timestamp::MAX,
+        };
+        statuses(&self.store, self.now, |_| Ok(period))
+    }
+
+    pub(crate) fn health(&self, id: ServiceId) -> ServiceHealth<'_> {
+        ServiceHealth::of(
+            &self.store,
+            &self.service(id),
+            &self.certificates(),
+            self.now,
+        )
+    }
+
+    pub(crate) fn diagnosis(&self, id: ServiceId) -> Diagnosis {
+        Diagnosis::of(
+            &self.store,
+            &self.service(id),
+            &self.certificates(),
+            self.now,
+        )
     }
 
     /// Returns the problems, if all managers work.

@@ -107,6 +107,11 @@ impl ServiceMode {
     pub const fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
+
+    /// Returns whether the service is scaled to 0.
+    pub const fn is_stopped(self) -> bool {
+        matches!(self, Self::Replicated { replicas: 0 })
+    }
 }
 
 impl Default for ServiceMode {

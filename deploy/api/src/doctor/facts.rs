@@ -2,17 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_doctor::Validity;
-use shoal_doctor::cluster::{
-    CertificateFault, CertificateTrouble, Cluster, Manager, Node, Outcome, Overlay, PasswordFault,
-    Service, VolumeFault, VolumeTrouble,
-};
+use shoal_doctor::cluster::{Cluster, Manager, Node, Outcome, Overlay, PasswordFault, Service};
+use shoal_doctor::{Finding, Object, Severity, Validity};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
-use shoal_manager_core::network::certificates::State;
 use shoal_manager_core::network::encryption;
-use shoal_manager_core::network::routes::{Issuer, issuer};
-use shoal_manager_core::report::health::{BackupFault, BackupTrouble, DataFault, DataTrouble};
+use shoal_manager_core::report::{doctor, trouble};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
@@ -46,15 +41,7 @@ impl View {
                 .services()
                 .map(|one| self.service(&one.spec))
                 .collect(),
-            problems: shoal_operations::problems::find(
-                &self.store,
-                self.has_leader.then_some(self.members.as_slice()),
-                self.now,
-            ),
-            volume_troubles: self.volume_troubles(),
-            certificate_troubles: (self.store.routed_hosts())
-                .filter_map(|host| self.certificate_trouble(host))
-                .collect(),
+            troubles: self.troubles(),
             ..Cluster::default()
         };
 
@@ -76,52 +63,14 @@ impl View {
         cluster
     }
 
-    fn certificate_trouble(&self, host: &str) -> Option<CertificateTrouble> {
-        let status = shoal_operations::certificates::status(&self.store, host, self.now)?;
-        let fault = match status.state {
-            State::NeedsTerms => CertificateFault::Terms,
-            State::Own if !status.message.is_empty() => CertificateFault::NotRenewed,
-            State::Failing if self.now < status.not_after => CertificateFault::NotRenewed,
-            State::Failing | State::Expired => CertificateFault::Invalid,
-            State::Own | State::Valid | State::Pending => return None,
-        };
-        Some(CertificateTrouble {
-            host: host.to_owned(),
-            fault,
-            detail: status.message,
-            owner: match issuer(&self.store, host)? {
-                Issuer::Own(service, _) => Some(service.spec.name.clone()),
-                Issuer::Local | Issuer::Acme => None,
-            },
-        })
-    }
-
-    fn volume_troubles(&self) -> Vec<VolumeTrouble> {
-        let all = DataTrouble::all(&self.store).into_iter();
-        let distinct = BTreeSet::from_iter(all.map(|trouble| VolumeTrouble {
-            name: trouble.volume.name.clone(),
-            fault: match trouble.fault {
-                DataFault::Left => VolumeFault::Left,
-                DataFault::Awaited => VolumeFault::Awaited,
-                DataFault::Unmoved => VolumeFault::Unmoved,
-            },
-            detail: trouble.message,
-            command: trouble.command,
-        }));
-        let of_backups = BackupTrouble::all(&self.store)
+    fn troubles(&self) -> Vec<Finding> {
+        let members = self.has_leader.then_some(self.members.as_slice());
+        let outside = shoal_operations::problems::outside(&self.store, members, self.now);
+        let troubles = trouble::find(&self.store, &outside, self.now);
+        doctor::findings(&troubles)
             .into_iter()
-            .map(|trouble| VolumeTrouble {
-                name: trouble.service,
-                fault: match trouble.fault {
-                    BackupFault::Failed | BackupFault::Late => VolumeFault::Backup,
-                    BackupFault::OnOwnNode => VolumeFault::BackupOnOwnNode,
-                    BackupFault::Standby => VolumeFault::Standby,
-                    BackupFault::Unconfirmed => VolumeFault::Unconfirmed,
-                },
-                detail: trouble.message,
-                command: trouble.command,
-            });
-        distinct.into_iter().chain(of_backups).collect()
+            .map(finding)
+            .collect()
     }
 
     /// Nodes that share a host name go by their ids.
@@ -198,14 +147,6 @@ impl View {
             name: network.spec.name.clone(),
             is_encrypted: encryption::is_encrypted(&self.store, network),
             nodes,
-            shortage: shoal_manager_core::network::allocator::Shortage::of(&self.store, network)
-                .map(|found| {
-                    let detail = format!(
-                        "{} of {} are in use, and {}",
-                        found.used, found.usable, found.reason
-                    );
-                    (detail, found.command)
-                }),
         }
     }
 
@@ -219,5 +160,21 @@ impl View {
             spec: spec.clone(),
             can_move: matching.nth(1).is_some(),
         }
+    }
+}
+
+fn finding(found: doctor::Finding) -> Finding {
+    Finding {
+        check: found.check.to_owned(),
+        severity: match found.is_error {
+            true => Severity::Error,
+            false => Severity::Warning,
+        },
+        message: found.message.to_owned(),
+        object: Object::new(found.object_kind, &found.object),
+        detail: found.detail,
+        cure: found.cure,
+        file_cure: None,
+        restarts_tasks: found.restarts_tasks,
     }
 }

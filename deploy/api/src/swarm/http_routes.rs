@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::network::certificates::Status;
+use shoal_manager_core::network::certificates::{Status, Statuses};
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
@@ -31,10 +31,10 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         named.push(find::service(&cluster, &name)?.id);
     }
 
-    let now = cluster.manager().now();
+    let hosts = certificates::statuses(&cluster, cluster.manager().now());
     let services = cluster.routed_services();
     let services = services.filter(|service| named.is_empty() || named.contains(&service.id));
-    let mut routes = Vec::from_iter(services.flat_map(|one| entries(&cluster, one, now)));
+    let mut routes = Vec::from_iter(services.flat_map(|one| entries(&cluster, one, &hosts)));
     routes.sort_by(|left, right| (&left.host, &left.path).cmp(&(&right.host, &right.path)));
 
     let serving_nodes = requests::serving_nodes(&cluster).len() as u64;
@@ -58,13 +58,13 @@ fn why_unserved(store: &Store) -> String {
 }
 
 /// Returns an entry for each route of a service, and for each redirected host.
-fn entries(store: &Store, service: &Service, now: Timestamp) -> Vec<model::RouteEntry> {
+fn entries(store: &Store, service: &Service, hosts: &Statuses) -> Vec<model::RouteEntry> {
     let tasks = TaskCounts::of(store, service);
     let entry = |route: &Route, host: &str| {
         let is_redirect = host != route.host;
         let scheme = if route.is_plain { "http" } else { "https" };
         let path = if is_redirect { "" } else { &route.path };
-        let status = certificates::status(store, host, now).filter(|_| !route.is_plain);
+        let status = hosts.get(host).filter(|_| !route.is_plain).cloned();
         model::RouteEntry {
             url: format!("{scheme}://{host}{path}"),
             host: host.to_owned(),
@@ -156,7 +156,8 @@ mod tests {
             .apply(1, Timestamp::ZERO, &[Change::put(service.clone())])
             .unwrap();
 
-        let entries = entries(&store, &service, Timestamp::ZERO);
+        let hosts = certificates::statuses(&store, Timestamp::ZERO);
+        let entries = entries(&store, &service, &hosts);
         let seen = entries
             .iter()
             .map(|one| (&*one.url, &*one.redirects_to, one.certificate.is_some()));

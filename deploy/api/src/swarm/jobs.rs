@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_manager_core::report::health::JobTrouble;
+use shoal_manager_core::report::trouble::jobs;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::job::RunState;
@@ -39,11 +39,11 @@ pub(crate) async fn run(context: Arc<Context>, request: Request) -> Result<Respo
 }
 
 pub(super) fn trouble(store: &Store, service: &Service) -> Option<model::JobTrouble> {
-    let trouble = JobTrouble::of(store, service)?;
+    let trouble = jobs::of(store, service)?;
     Some(model::JobTrouble {
-        fault: trouble.fault.as_str().to_owned(),
-        message: trouble.message,
-        command: trouble.command,
+        fault: trouble.kind.row().health?.name_and_urgency().0.to_owned(),
+        message: trouble.detail,
+        command: trouble.cure,
     })
 }
 

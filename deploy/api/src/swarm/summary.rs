@@ -4,8 +4,11 @@ pub(crate) mod tasks;
 
 use std::sync::Arc;
 
+use shoal_manager_core::network::certificates::Statuses;
 use shoal_manager_core::report::health::{Health, ManagerFault, NodeHealth, ServiceHealth};
 use shoal_manager_core::store::Store;
+use shoal_operations::certificates;
+use shoal_proto::error::Failure;
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, UpdateStatus};
 use shoal_proto::rollout::Hold;
@@ -23,6 +26,9 @@ pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, 
     let cluster = Cluster::open(&context).await?;
     let mut managers = cluster.managers().await;
     let now = cluster.manager().now();
+    let store = Store::clone(&cluster);
+    let hosts = tokio::task::spawn_blocking(move || certificates::statuses(&store, now)).await;
+    let hosts = hosts.map_err(|error| Failure::internal(&error))?;
 
     let nodes = cluster
         .nodes()
@@ -30,7 +36,9 @@ pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, 
     let services = cluster.services().filter(|one| !one.pending_delete);
     json(&model::Summary {
         nodes: nodes.collect(),
-        services: services.map(|one| service(&cluster, one, now)).collect(),
+        services: services
+            .map(|one| service(&cluster, one, &hosts, now))
+            .collect(),
     })
 }
 
@@ -60,13 +68,18 @@ fn node(store: &Store, node: &Node, manager: Option<model::ManagerStatus>) -> mo
             total: resources.map_or(0, |all| all.memory_bytes),
             reserved: usage.map_or(0, |usage| usage.memory_bytes),
         },
-        problems: rated.problems.into_iter().map(|one| one.message).collect(),
+        problems: rated.problems.into_iter().map(|one| one.detail).collect(),
         health: health(rated.health),
     }
 }
 
-fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::ServiceSummary {
-    let rated = ServiceHealth::of(store, service, now);
+fn service(
+    store: &Store,
+    service: &Arc<Service>,
+    hosts: &Statuses,
+    now: Timestamp,
+) -> model::ServiceSummary {
+    let rated = ServiceHealth::of(store, service, hosts, now);
     model::ServiceSummary {
         id: service.id.to_string(),
         name: service.spec.name.clone(),
@@ -137,7 +150,12 @@ mod tests {
             .apply(2, Timestamp::ZERO, &[Change::put(task)])
             .unwrap();
 
-        let summary = service(&store, store.service(SERVICE).unwrap(), Timestamp::ZERO);
+        let summary = service(
+            &store,
+            store.service(SERVICE).unwrap(),
+            &Statuses::new(),
+            Timestamp::ZERO,
+        );
         let health =
             serde_json::json!({"State": "down", "Urgency": "bad", "Reason": summary.error});
         assert_eq!(serde_json::json!(summary)["Health"], health);
@@ -159,7 +177,14 @@ mod tests {
         });
         store.apply(2, now, &failures).unwrap();
 
-        let at = |time| service(&store, store.service(SERVICE).unwrap(), time);
+        let at = |time| {
+            service(
+                &store,
+                store.service(SERVICE).unwrap(),
+                &Statuses::new(),
+                time,
+            )
+        };
         assert_eq!(at(now).recent_failures, 1);
         assert_eq!(at(now).error.as_deref(), Some("exit 1"));
         assert_eq!(at(now.after(RECENT)).recent_failures, 0);

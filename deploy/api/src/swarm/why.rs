@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
-use shoal_manager_core::network::certificates::{self, State};
-use shoal_manager_core::report::diagnosis::{Diagnosis, Exclusion, Finding, Kind};
+use shoal_manager_core::report::diagnosis::{Diagnosis, Exclusion, Finding};
 use shoal_manager_core::store::Store;
-use shoal_operations::remote;
+use shoal_operations::{certificates, remote};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Task};
-use shoal_proto::time::Timestamp;
+use shoal_proto::object::Task;
 
 use super::access::Cluster;
 use super::rollouts::slot_name;
@@ -38,10 +36,10 @@ pub(crate) async fn diagnose(
     let store = Store::clone(&cluster);
     let subject = Arc::clone(service);
     let now = cluster.manager().now();
-    let diagnosis =
-        tokio::task::spawn_blocking(move || with_own_certificates(&store, &subject, now))
-            .await
-            .map_err(|error| Failure::internal(&error))?;
+    let diagnose =
+        move || Diagnosis::of(&store, &subject, &certificates::statuses(&store, now), now);
+    let diagnosis = tokio::task::spawn_blocking(diagnose).await;
+    let diagnosis = diagnosis.map_err(|error| Failure::internal(&error))?;
 
     let is_as_wanted = diagnosis.is_as_wanted();
     let omitted_findings = diagnosis.findings.len().saturating_sub(MOST_FINDINGS) as u64;
@@ -55,20 +53,6 @@ pub(crate) async fn diagnose(
         findings,
         omitted_findings,
     })
-}
-
-/// The manager's core cannot read the certificates that users supply, so it does not know of their end.
-fn with_own_certificates(store: &Store, service: &Service, now: Timestamp) -> Diagnosis {
-    let mut diagnosis = Diagnosis::of(store, service, now);
-    let hosts = certificates::of_spec(store, &service.spec, now);
-    for (host, _) in hosts.filter(|(_, status)| status.state == State::Own) {
-        let status = shoal_operations::certificates::status(store, host, now);
-        if let Some(status) = status.filter(|status| !status.message.is_empty()) {
-            let finding = Finding::problem(Kind::Certificate, status.message);
-            diagnosis.findings.insert(0, finding);
-        }
-    }
-    diagnosis
 }
 
 async fn finding(cluster: &Cluster, mut finding: Finding) -> model::Finding {

@@ -62,7 +62,8 @@ export interface Volume {
   State: string;
   Message: string;
   Services: string[];
-  IsNeeded: boolean;
+  /** Absent in daemons up to 0.4. */
+  Urgency?: Health["Urgency"];
   SizeBytes: number | null;
   Standbys: { Node: string; CopiedAt: string }[];
   BackedUpAt: string;

@@ -52,16 +52,11 @@ export function healthOf({ Health }) {
 /** @param {Stack} stack */
 export const stackHealth = (stack) => outcome(stack.State, stack.Message);
 
-/** @type {Record<string, Tone>} */
-const VOLUME_TONES = { "in use": "good", moving: "busy", "left behind": "warn", ambiguous: "bad" };
-
-/** @param {Pick<Volume, "State" | "IsNeeded" | "MoveError">} volume */
-export function volumeHealth({ State, IsNeeded, MoveError }) {
-  const label = capitalized(State);
-  if (State === "unavailable" && IsNeeded) return health("bad", label);
-  if (State === "in use" && MoveError) return health("warn", label);
-  return health(VOLUME_TONES[State] ?? "idle", label);
-}
+/**
+ * Daemons up to 0.4 do not rate volumes.
+ * @param {Pick<Volume, "State" | "Urgency">} volume
+ */
+export const stateOf = ({ State, Urgency }) => health(Urgency || "idle", capitalized(State));
 
 /**
  * Sorts by urgency, and then by name.

@@ -3,7 +3,7 @@
 /** @import { Node, Volume } from "../api/types" */
 import { COSTLY_PAUSE_MS, useAnswer, useProgress, useResource } from "../api/resource.js";
 import { bytes } from "../model/format.js";
-import { volumeHealth } from "../model/health.js";
+import { stateOf } from "../model/health.js";
 import {
   ago,
   badge,
@@ -50,7 +50,7 @@ export function VolumePage({ name, id, nodes, role }) {
 /** @type {(volume: Volume, nodes: Node[], role?: string) => import("../parts/html.js").View} */
 function oneVolume(volume, nodes, role) {
   const { Name, Node, NodeID, Services, Message, Move, BackedUpAt } = volume;
-  const health = volumeHealth(volume);
+  const health = stateOf(volume);
 
   return [
     pageHeader(Name, {

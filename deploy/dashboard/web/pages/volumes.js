@@ -4,7 +4,7 @@
 /** @import { View } from "../parts/html.js" */
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
 import { bytes } from "../model/format.js";
-import { urgentFirst, volumeHealth } from "../model/health.js";
+import { stateOf, urgentFirst } from "../model/health.js";
 import {
   ago,
   annotated,
@@ -31,13 +31,13 @@ export function VolumesPage() {
 export function volumeTable(title, volumes) {
   return table({
     title,
-    rows: urgentFirst(volumes, volumeHealth),
+    rows: urgentFirst(volumes, stateOf),
     whenEmpty: "No node has a named volume.",
     identify: (volume) => volume.ID,
     search: (volume) => [volume.Name, volume.Node, volume.State, ...volume.Services],
     columns: {
       Name: ({ ID, Name }) => link(Name, "volumes", Name, ID),
-      State: (volume) => annotated(badge(volumeHealth(volume)), volume.Message && progress(volume)),
+      State: (volume) => annotated(badge(stateOf(volume)), volume.Message && progress(volume)),
       Node: (volume) => link(volume.Node, "nodes", volume.NodeID),
       Size: ({ SizeBytes }) => (SizeBytes === null ? "–" : bytes(SizeBytes)),
       "Used by": users,

@@ -41,7 +41,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(service.check_misplaced_settings());
         findings.extend(service.check_repeated_labels());
         findings.extend(service.check_volumes(cluster));
-        if service.spec.mode != (ServiceMode::Replicated { replicas: 0 }) {
+        if !service.spec.mode.is_stopped() {
             findings.extend(service.check_limits());
             findings.extend(service.check_logs(cluster, &default_logs));
         }

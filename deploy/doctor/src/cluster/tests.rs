@@ -59,7 +59,6 @@ fn cluster_of(managers: u8, workers: u8) -> Cluster {
         root: Some(Validity::days(-1, 7000)),
         overlays: vec![Overlay {
             name: "shop".to_owned(),
-            shortage: None,
             is_encrypted: false,
             nodes: numbers.clone().map(id).collect(),
         }],
@@ -314,16 +313,6 @@ fn a_path_without_probes_is_not_taken_for_healthy() {
 }
 
 #[test]
-fn a_nearly_full_network_is_found() {
-    let shortage = (
-        "12 of 13 are in use".to_owned(),
-        "shoal network update --subnet-add SUBNET shop".to_owned(),
-    );
-    let found = after(|cluster| cluster.overlays[0].shortage = Some(shortage.clone()));
-    assert_only(&found, "network-full", "--subnet-add");
-}
-
-#[test]
 fn only_plain_overlays_on_public_addresses_are_found() {
     let on = |addr: &str, is_encrypted| {
         after(|cluster| {
@@ -502,15 +491,19 @@ fn a_pem_header_is_found_as_long_as_it_opens_a_target() {
 }
 
 #[test]
-fn data_that_was_left_is_a_finding() {
-    let trouble = VolumeTrouble {
-        name: "rows".into(),
-        fault: VolumeFault::Left,
-        detail: String::new(),
-        command: "shoal volume use rows n1".into(),
+fn a_trouble_is_a_finding_unless_the_check_of_a_path_tells_more() {
+    let trouble = Finding {
+        check: "node-fault".to_owned(),
+        ..NODE_NOT_CHECKED.found(&Object::node("n1"), "", "shoal node inspect")
     };
-    let found = after(|cluster| cluster.volume_troubles.push(trouble));
-    assert_only(&found, "volume-left", "use rows n1");
+    let found = after(|cluster| cluster.troubles.push(trouble.clone()));
+    assert_only(&found, "node-fault", "node inspect");
+
+    let found = after(|cluster| {
+        cluster.troubles.push(trouble);
+        cluster.answer(4).failed_dials = failed("10.0.0.1:2377", false);
+    });
+    assert_only(&found, "port-blocked", "2377");
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! The metrics of backups and standby copies.
 
-use std::collections::BTreeMap;
-
-use shoal_manager_core::report::health::{BackupFault, BackupTrouble};
+use shoal_manager_core::report::metrics::backup_problems;
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::Chore;
 
@@ -24,24 +22,11 @@ pub(super) fn add(page: &mut Page, store: &Store) {
         page.family(name, help, times(store, chore));
     }
 
-    // One sample is always there, so that a healthy cluster differs from a missing metric.
-    let of_cluster = vec![("service", String::new()), ("kind", "failed".to_owned())];
-    let mut counts = BTreeMap::from([(of_cluster, 0_u64)]);
-    for trouble in BackupTrouble::all(store) {
-        let kind = match trouble.fault {
-            BackupFault::Failed => "failed",
-            BackupFault::Late => "late",
-            BackupFault::OnOwnNode => "own-node",
-            BackupFault::Standby => "standby",
-            BackupFault::Unconfirmed => "unconfirmed",
-        };
-        *counts
-            .entry(vec![
-                ("service", trouble.service),
-                ("kind", kind.to_owned()),
-            ])
-            .or_default() += 1;
-    }
+    let counts = backup_problems(store)
+        .into_iter()
+        .map(|((service, kind), count)| {
+            (vec![("service", service), ("kind", kind.to_owned())], count)
+        });
     let help = "Problems with backups and standby copies.";
     page.family("shoal_backup_problems", help, counts);
 }

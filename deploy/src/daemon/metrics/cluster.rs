@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use shoal_manager::MemberStatus;
-use shoal_manager_core::report::health::{JobFault, JobTrouble, TaskCounts};
+use shoal_manager_core::report::health::TaskCounts;
+use shoal_manager_core::report::metrics::has_job_failed;
 use shoal_manager_core::store::{NodeUsage, Store};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, NodeDescription, Service, Slot};
@@ -77,7 +78,7 @@ fn add_services(page: &mut Page, store: &Store, services: &[&Service]) {
     let mut jobs = Vec::new();
     for service in services {
         if service.spec.mode.is_job() {
-            jobs.push((labels(service), u8::from(has_failed(store, service))));
+            jobs.push((labels(service), u8::from(has_job_failed(store, service))));
             continue;
         }
 
@@ -97,10 +98,6 @@ fn add_services(page: &mut Page, store: &Store, services: &[&Service]) {
         "Whether a run has failed or keeps failing, and none has completed since",
         jobs,
     );
-}
-
-fn has_failed(store: &Store, job: &Service) -> bool {
-    JobTrouble::of(store, job).is_some_and(|trouble| trouble.fault == JobFault::Failed)
 }
 
 /// A pause on purpose has its own name, so that only failures raise alerts.

@@ -80,10 +80,8 @@ fn add_durations(page: &mut Page, service: &str, counts: &Counts) {
 pub(super) fn add_certificates(page: &mut Page, store: &Store, now: Timestamp) {
     let mut expiries = Vec::new();
     let mut failures = Vec::new();
-    for host in store.routed_hosts() {
-        let Some((status, issuer)) =
-            certificates::status(store, host, now).zip(issuer(store, host))
-        else {
+    for (host, status) in &certificates::statuses(store, now) {
+        let Some(issuer) = issuer(store, host) else {
             continue;
         };
 

@@ -17,7 +17,7 @@ use shoal_proto::object::{
     Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Usage, Volume,
     VolumeUser,
 };
-use shoal_proto::spec::{LOGIN_LABEL, NodeRole, NodeSpec, ServiceMode, VolumeAffinity};
+use shoal_proto::spec::{LOGIN_LABEL, NodeRole, NodeSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Storage;
 
@@ -130,7 +130,7 @@ fn as_awaited(store: &Store, volume: &Volume) -> Option<Change> {
         let is_saved = spec.backup.target.is_some();
         match user.usage {
             Usage::Using => is_tied || is_saved,
-            Usage::Vacated(_) => is_saved && spec.mode == ServiceMode::Replicated { replicas: 0 },
+            Usage::Vacated(_) => is_saved && spec.mode.is_stopped(),
             Usage::Arriving | Usage::Unmounted | Usage::Left => false,
         }
     };

@@ -17,6 +17,6 @@ mod wait;
 
 pub(crate) use self::due::is_obsolete;
 pub use self::due::{Job, due};
-pub use self::status::{State, Status, of_spec, status, warnings};
+pub use self::status::{Period, State, Status, Statuses, of_spec, statuses, warnings};
 pub use self::wait::account;
 pub(crate) use self::wait::retry;

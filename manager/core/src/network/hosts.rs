@@ -1,7 +1,5 @@
 //! Conclusions from the reports of nodes about the networks of their hosts.
 
-mod problems;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
@@ -15,9 +13,7 @@ use shoal_proto::spec::Protocol;
 use crate::network::encryption;
 use crate::store::Store;
 
-pub use problems::{Problem, problems};
-
-fn report(node: &Node) -> Option<&HostNetwork> {
+pub(crate) fn report(node: &Node) -> Option<&HostNetwork> {
     node.description.as_ref()?.host_network.as_deref()
 }
 

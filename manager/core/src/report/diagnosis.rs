@@ -2,12 +2,12 @@
 //!
 //! ## Design notes
 //! The diagnosis only reads the store, so every manager can make it. It asks the planners' own functions, such as the
-//! scheduler's filters and the restart policy, and therefore cannot contradict them.
+//! scheduler's filters and the restart policy, and therefore cannot contradict them. It shows the service's
+//! [troubles](super::trouble), and adds the state of each slot and the reasons for waiting.
 //!
-//! Slots with the same trouble share one finding. Logs and the output of health checks are not in the store: a finding
+//! Slots in the same state share one finding. Logs and the output of health checks are not in the store: a finding
 //! only names the task whose node has them.
 
-mod certificates;
 mod failure;
 mod finding;
 mod service;
@@ -20,6 +20,7 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
 pub use self::finding::{Finding, Kind, Severity};
+use crate::network::certificates::Statuses;
 use crate::report::health::{TaskFault, TaskHealth};
 pub use crate::scheduler::Exclusion;
 use crate::scheduler::exclusions;
@@ -36,7 +37,7 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    pub fn of(store: &Store, service: &Service, now: Timestamp) -> Self {
+    pub fn of(store: &Store, service: &Service, hosts: &Statuses, now: Timestamp) -> Self {
         let case = Case {
             store,
             service,
@@ -48,7 +49,7 @@ impl Diagnosis {
             .map(|stored| TaskHealth::of(store, stored, now))
             .unwrap_or_default();
 
-        let mut findings = service::findings(case, &global_nodes);
+        let mut findings = service::findings(case, hosts, &global_nodes);
         for (key, tasks) in Slots::read(store, service.id).iter() {
             // A global service has no slot any more on a node that it has left. The result of a job stays.
             let has_left = key
@@ -77,7 +78,7 @@ impl Diagnosis {
             ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job_summary(case),
         };
 
-        findings.extend(certificates::findings(case));
+        findings.extend(service::of_certificates(case, hosts));
         if health.fault == Some(TaskFault::Looping) && findings.iter().all(Finding::is_note) {
             let message = "tasks keep crashing, although all of them run at the moment";
             findings.push(Finding::problem(Kind::Crashed, message));

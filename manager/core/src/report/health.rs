@@ -1,25 +1,21 @@
-//! Decides how well a service or a node is. Lists and the dashboard only show the result.
+//! Decides how well a service, a node or a volume is. Lists and the dashboard only show the result.
 //!
 //! ## Design notes
-//! A list rates every service, so the health of a complete one reads only the store's counters, the volumes and the
-//! slots with errors. The [diagnosis](crate::report::diagnosis) reads all tasks and nodes, and also finds troubles that leave
-//! the counters complete: a single crash, a taken port, or a suspect node.
+//! The health is the state of the worst [trouble](super::trouble), or else tells what goes on. A list rates every
+//! service, so it reads only the store's counters, the volumes and the slots with recent errors. The
+//! [diagnosis](super::diagnosis) reads all tasks and nodes, and also explains a single crash or a suspect node.
 
-mod backups;
-mod data;
-mod jobs;
 mod node;
 mod service;
 mod slot;
 mod tasks;
+mod volume;
 
-pub use self::backups::{BackupFault, BackupTrouble};
-pub use self::data::{DataFault, DataTrouble};
-pub use self::jobs::{JobFault, JobTrouble};
 pub use self::node::{ManagerFault, NodeHealth};
-pub(crate) use self::service::of_update;
 pub use self::service::{ServiceHealth, TaskCounts};
 pub use self::tasks::{TaskFault, TaskHealth};
+pub use self::volume::volume_urgency;
+use super::trouble::Trouble;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
@@ -131,9 +127,31 @@ impl Condition {
 }
 
 impl Health {
-    /// Shows a trouble with data, unless a person is needed for another reason.
-    fn or_trouble(self, trouble: Option<Self>) -> Self {
-        trouble
+    /// Returns `None` if the health does not name the kind of the trouble.
+    fn of(trouble: &Trouble) -> Option<Self> {
+        let Trouble {
+            detail,
+            cure,
+            advice,
+            ..
+        } = trouble;
+        let condition = trouble.kind.row().health?;
+        Some(condition.because(match condition {
+            Condition::Unprotected
+            | Condition::Unconfirmed
+            | Condition::Failed
+            | Condition::Stuck => {
+                format!("{detail}; next: `{cure}`")
+            }
+            _ if advice.is_empty() => detail.clone(),
+            _ => format!("{detail}; {advice}"),
+        }))
+    }
+
+    /// Shows the first of some troubles, unless a person is needed for another reason.
+    fn or_trouble(self, troubles: impl IntoIterator<Item = Trouble>) -> Self {
+        let first = troubles.into_iter().find_map(|one| Self::of(&one));
+        first
             .filter(|_| !self.condition.needs_a_person())
             .unwrap_or(self)
     }

@@ -7,12 +7,11 @@ mod lifecycle;
 use shoal_proto::autoscale::Step;
 use shoal_proto::cause::Cause;
 use shoal_proto::certificate::{Certificate, Issued, Setback};
-use shoal_proto::object::{Node, NodeState, Service, Task, Volume};
+use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState, Volume};
 use shoal_proto::rollout::{Comparison, Verdict};
 use shoal_proto::task_state::TaskState;
 
 pub use self::lifecycle::Fact;
-use crate::report::health::{self, Condition};
 use crate::slot::is_alive;
 use crate::slot::restart::{has_ended_by_itself, should_restart};
 use crate::store::Event;
@@ -141,7 +140,11 @@ fn of_rebalance<'a>(old: &Service, service: &'a Service) -> Option<Incident<'a>>
 fn of_update<'a>(old: &Service, service: &'a Service) -> Option<Incident<'a>> {
     let failure = |service: &Service| {
         let status = service.update_status.as_ref()?;
-        let is_paused = health::of_update(status)?.0 == Condition::UpdateFailed;
+        let is_paused = status.hold.is_none()
+            && matches!(
+                status.state,
+                UpdateState::Paused | UpdateState::RollbackPaused
+            );
         (is_paused || !status.rollback_reason.is_empty()).then_some((status.started_at, is_paused))
     };
     let reason = &service.update_status.as_ref()?.message;

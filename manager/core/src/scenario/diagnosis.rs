@@ -12,7 +12,7 @@ use crate::report::diagnosis::Diagnosis;
 use crate::testing::{Fate, World, global, image, replicated, status, with_task};
 
 fn diagnose(world: &World, id: ServiceId) -> Diagnosis {
-    Diagnosis::of(&world.store, &world.service(id), world.now)
+    world.diagnosis(id)
 }
 
 /// Returns the severity, the kind and the number of tasks of each finding.

@@ -208,8 +208,11 @@ fn the_mesh_grows_for_nodes_and_tasks_and_then_leaves_older_nodes_out() {
     let node = world.store.node(old).unwrap();
     assert_eq!(node.ingress_address, None);
     assert_eq!(
-        crate::network::hosts::problems(&world.store, node)[0].kind,
-        "mesh"
+        crate::report::trouble::hosts::of(&world.store, node)[0]
+            .kind
+            .row()
+            .node,
+        Some("mesh")
     );
     assert!(!world.on_nodes(web).contains_key(&301));
     assert!(

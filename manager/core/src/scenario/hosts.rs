@@ -7,7 +7,8 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::NetworkAllocation;
 use shoal_proto::spec::{Protocol, PublishMode, ServiceSpec};
 
-use crate::network::hosts::{overlap_warning, problems};
+use crate::network::hosts::overlap_warning;
+use crate::report::trouble::hosts;
 use crate::services::validate;
 use crate::testing::{World, overlay, port, replicated};
 
@@ -111,17 +112,17 @@ fn problems_name_only_peers_that_should_answer_and_ports_that_are_published() {
     world.change_node(5, |node| node.status.restarting = true);
 
     let shown = |world: &World| {
-        problems(
+        hosts::of(
             &world.store,
             world.store.node(NodeId::from_bits(1)).unwrap(),
         )
     };
     let [path, port] = shown(&world).try_into().unwrap();
     assert!(
-        path.message
+        path.detail
             .contains("with n2 is blocked: allow UDP port 4789")
     );
-    assert!(port.message.contains("22/tcp of service web"));
+    assert!(port.detail.contains("22/tcp of service web"));
     assert_eq!(port.service, Some(service));
 
     world.lose(1);
@@ -142,7 +143,7 @@ fn a_blocked_path_between_the_address_families_has_its_own_cure() {
     });
 
     let node = world.store.node(NodeId::from_bits(1)).unwrap();
-    let [blocked, family] = problems(&world.store, node).try_into().unwrap();
-    assert!(blocked.message.contains("with n2 is blocked"));
-    assert!(family.kind == "family" && family.message.contains("with n3 is lost"));
+    let [blocked, family] = hosts::of(&world.store, node).try_into().unwrap();
+    assert!(blocked.detail.contains("with n2 is blocked"));
+    assert!(family.kind.row().node == Some("family") && family.detail.contains("with n3 is lost"));
 }

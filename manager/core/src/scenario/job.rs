@@ -17,7 +17,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::report::health::{JobFault, JobTrouble};
+use crate::report::trouble::{Kind as Fault, Trouble, jobs};
 use crate::services::job::Progress;
 use crate::testing::{Fate, World, image, replicated, with_task};
 
@@ -91,19 +91,19 @@ fn run_again(world: &mut World, id: ServiceId, replace: bool) -> Result<(), Fail
     Ok(())
 }
 
-fn trouble(world: &World, id: ServiceId) -> Option<JobTrouble> {
-    JobTrouble::of(&world.store, &world.service(id))
+fn trouble(world: &World, id: ServiceId) -> Option<Trouble> {
+    jobs::of(&world.store, &world.service(id))
 }
 
-fn fault(world: &World, id: ServiceId) -> Option<JobFault> {
-    trouble(world, id).map(|trouble| trouble.fault)
+fn fault(world: &World, id: ServiceId) -> Option<Fault> {
+    trouble(world, id).map(|trouble| trouble.kind)
 }
 
 #[track_caller]
-fn assert_trouble(world: &World, id: ServiceId, expected: JobFault, words: &str) {
+fn assert_trouble(world: &World, id: ServiceId, expected: Fault, words: &str) {
     let found = trouble(world, id).expect("a trouble");
     assert!(
-        found.fault == expected && found.message.contains(words),
+        found.kind == expected && found.detail.contains(words),
         "{found:?}"
     );
 }

@@ -6,10 +6,12 @@ use shoal_proto::object::{MoveCause, MoveFailure, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceSpec, UpdateOrder, VolumeAffinity};
 use shoal_proto::stack::StackService;
 
-use crate::report::diagnosis::{Diagnosis, Kind};
-use crate::report::health::{Condition, DataTrouble, NodeHealth, ServiceHealth};
+use crate::report::diagnosis::Kind;
+use crate::report::health::{Condition, NodeHealth, Urgency, volume_urgency};
+use crate::report::trouble::data;
 use crate::store::change::Change;
 use crate::testing::{World, image, replicated, with_task};
+use crate::volumes;
 
 const N1: NodeId = NodeId::from_bits(1);
 
@@ -47,18 +49,21 @@ fn rows(world: &World) -> Volume {
     Volume::clone(world.store.volume_at("rows", N1).unwrap())
 }
 
+fn urgency(world: &World) -> Urgency {
+    let volume = rows(world);
+    volume_urgency(
+        &world.store,
+        &volume,
+        volumes::state(&world.store, &volume).0,
+    )
+}
+
 /// Checks the summary, `service why` and the facts for the doctor.
 #[track_caller]
 fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind, cure: &str) {
-    let service = world.service(id);
-    assert_eq!(
-        ServiceHealth::of(&world.store, &service, world.now)
-            .health
-            .condition,
-        condition
-    );
+    assert_eq!(world.health(id).health.condition, condition);
 
-    let found = Diagnosis::of(&world.store, &service, world.now);
+    let found = world.diagnosis(id);
     assert!(!found.is_as_wanted());
     assert!(
         found
@@ -67,7 +72,7 @@ fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind, c
             .any(|one| one.kind == kind && one.advice.contains(cure)),
         "{found:?}"
     );
-    assert!(DataTrouble::all(&world.store)[0].advice.contains(cure));
+    assert!(data::all(&world.store)[0].advice.contains(cure));
 }
 
 #[test]
@@ -88,6 +93,7 @@ fn data_that_was_left_outlasts_its_task_and_its_service_until_a_user_settles_it(
     );
 
     assert_eq!(world.problems(), ["data-left:rows"]);
+    assert_eq!(urgency(&world), Urgency::Warn);
 
     let of_node = |world: &World| {
         NodeHealth::of(&world.store, world.store.node(N1).unwrap(), None)
@@ -129,6 +135,18 @@ fn the_wait_for_a_lost_volume_names_its_cure() {
 }
 
 #[test]
+fn an_unavailable_volume_is_bad_only_while_a_service_needs_it() {
+    let (mut world, id) = database(VolumeAffinity::Follow);
+    world.lose(1);
+    wait(&mut world);
+    assert_eq!(urgency(&world), Urgency::Bad);
+
+    world.remove(id);
+    wait(&mut world);
+    assert_eq!(urgency(&world), Urgency::Idle);
+}
+
+#[test]
 fn a_failed_move_is_a_problem_although_the_task_runs() {
     let (mut world, id) = database(VolumeAffinity::Follow);
     let move_failure = Some(MoveFailure {
@@ -150,9 +168,11 @@ fn a_failed_move_is_a_problem_although_the_task_runs() {
         "volume move rows n2",
     );
     assert_eq!(world.problems(), ["move:rows"]);
+    assert_eq!(urgency(&world), Urgency::Warn);
 
     let cancel = ControlRequest::CancelVolumeMove(rows(&world).id);
     world.request(cancel).unwrap();
+    assert_eq!(urgency(&world), Urgency::Good);
     assert!(world.problems().is_empty());
 }
 
@@ -230,7 +250,7 @@ fn a_reader_on_a_namesake_is_told_unless_a_constraint_keeps_it_there() {
         task.placement.constraints = vec!["node.hostname==n2".into()];
     }));
     wait(&mut world);
-    assert!(DataTrouble::all(&world.store).is_empty());
+    assert!(data::all(&world.store).is_empty());
 
     world.update(id, |spec| {
         *spec = with_task(spec.clone(), |task| task.placement.constraints.clear())
@@ -251,5 +271,5 @@ fn a_reader_on_a_namesake_is_told_unless_a_constraint_keeps_it_there() {
         })
         .unwrap();
     wait(&mut world);
-    assert!(DataTrouble::all(&world.store).is_empty());
+    assert!(data::all(&world.store).is_empty());
 }

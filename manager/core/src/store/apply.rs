@@ -364,6 +364,10 @@ impl Store {
         self.index.task_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.tasks.insert(after.id, Arc::clone(&after));
+        self.review_slot(&after);
+        if let Some(moved) = before.as_ref().filter(|old| old.slot() != after.slot()) {
+            self.review_slot(moved);
+        }
         self.record(before.map(Object::Task), Some(Object::Task(after)));
         Ok(true)
     }
@@ -630,6 +634,7 @@ impl Store {
             ObjectKey::Task(id) => match self.tasks.remove(&id) {
                 Some(task) => {
                     self.index.task_changed(Some(&task), None)?;
+                    self.review_slot(&task);
                     Object::Task(task)
                 }
                 None => return Ok(false),

@@ -1,14 +1,21 @@
 //! Numbers of tasks, so that a list of services costs the same however many tasks they have.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::object::{Node, NodeState, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
 
 use super::Store;
+
+/// Time for which a task may stay in one state before its start.
+const PATIENCE: Duration = Duration::from_mins(2);
+/// The same for a pull, and for a start beyond the times of its health check. The node reports their failures.
+const NODE_PATIENCE: Duration = Duration::from_mins(15);
 
 /// Counters by key, without those that are zero.
 #[derive(Debug, Clone, PartialEq)]
@@ -65,20 +72,56 @@ pub(super) struct Counts {
     reachable: OrdSet<NodeId>,
     /// Nodes that have running tasks, but are down, disconnected or removed.
     stranded: OrdSet<NodeId>,
-    notable: OrdSet<(ServiceId, TaskId)>,
+    wanted: Tally<ServiceId>,
+    /// The tasks of one entry share their deadline, so even a large deployment has few keys.
+    deadlines: Tally<(ServiceId, Timestamp)>,
+    notable: OrdSet<(ServiceId, Option<Timestamp>, TaskId)>,
     hindered: OrdSet<(ServiceId, TaskId)>,
 }
 
-fn is_notable(task: &Task) -> bool {
+pub(super) fn is_notable(task: &Task) -> bool {
     !task.status.error.is_empty()
         || task.status.state == TaskState::Complete
         || task.restart.attempts > 0
 }
 
-fn is_hindered(task: &Task) -> bool {
+pub(super) fn is_hindered(task: &Task) -> bool {
     !task.status.error.is_empty()
         && task.status.state < TaskState::Running
         && task.desired_state <= TaskState::Running
+}
+
+/// Orders the tasks that have an error or have completed by their ends. Those that have not ended come last.
+fn notable_key(task: &Task) -> Option<(ServiceId, Option<Timestamp>, TaskId)> {
+    let end = match task.status.state {
+        TaskState::Complete => Some(task.ended_at),
+        _ if task.status.error.is_empty() => None,
+        state if state.is_terminal() => Some(task.ended_at),
+        _ => Some(Timestamp::MAX),
+    };
+    is_notable(task).then_some((task.service_id, end, task.id))
+}
+
+fn is_wanted(task: &Task) -> bool {
+    task.desired_state <= TaskState::Running && !task.is_on_standby
+}
+
+/// Returns the time after which a task that has not moved on is late; `None` if it has no step to take.
+pub(crate) fn start_deadline(task: &Task) -> Option<Timestamp> {
+    let patience = match task.status.state {
+        // A prepared task waits for its turn, however long the task before it takes to stop.
+        state if state >= task.desired_state || !is_wanted(task) => return None,
+        TaskState::Preparing => NODE_PATIENCE,
+        TaskState::Starting => {
+            let checks = task.spec.container.healthcheck.iter();
+            let times = checks.flat_map(|check| [check.start_period, check.interval]);
+            times
+                .flatten()
+                .fold(NODE_PATIENCE, Duration::saturating_add)
+        }
+        _ => PATIENCE,
+    };
+    Some(task.meta.updated_at.after(patience))
 }
 
 impl Counts {
@@ -107,11 +150,18 @@ impl Counts {
         self.wanted_nodes
             .shift(emptied.map(|key| key.0), entered.map(|key| key.0));
 
-        if let Some(task) = before.filter(|task| is_notable(task)) {
-            self.notable.remove(&(task.service_id, task.id));
+        let service = |task: &Task| is_wanted(task).then_some(task.service_id);
+        self.wanted
+            .shift(before.and_then(service), after.and_then(service));
+        let deadline = |task: &Task| Some((task.service_id, start_deadline(task)?));
+        self.deadlines
+            .shift(before.and_then(deadline), after.and_then(deadline));
+
+        if let Some(key) = before.and_then(notable_key) {
+            self.notable.remove(&key);
         }
-        if let Some(task) = after.filter(|task| is_notable(task)) {
-            self.notable.insert((task.service_id, task.id));
+        if let Some(key) = after.and_then(notable_key) {
+            self.notable.insert(key);
         }
         if let Some(task) = before.filter(|task| is_hindered(task)) {
             self.hindered.remove(&(task.service_id, task.id));
@@ -197,11 +247,38 @@ impl Store {
         self.index.counts.wanted_nodes.get(service)
     }
 
+    /// Returns the number of a service's tasks that should run, without those on standby.
+    pub(crate) fn wanted_tasks(&self, service: ServiceId) -> u64 {
+        self.index.counts.wanted.get(service)
+    }
+
+    /// Returns the number of a service's tasks whose [`start_deadline`] has passed.
+    pub(crate) fn late_tasks(&self, service: ServiceId, now: Timestamp) -> u64 {
+        let range = (service, Timestamp(i64::MIN))..(service, now);
+        let counts = self.index.counts.deadlines.0.range(range);
+        counts.map(|(_, count)| count).sum()
+    }
+
     /// The tasks of a service that have an error, have completed, or replace a failed task.
     pub fn notable_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (service, TaskId::from_bits(0))..=(service, TaskId::from_bits(u128::MAX));
-        let ids = self.index.counts.notable.range(range);
-        ids.filter_map(|(_, task)| self.tasks.get(task))
+        self.notable_from(service, None)
+    }
+
+    /// The tasks of a service that have an error or have completed. The latest end comes first, after the tasks that
+    /// have not ended.
+    pub(crate) fn tasks_with_errors(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.notable_from(service, Some(Timestamp(i64::MIN))).rev()
+    }
+
+    fn notable_from(
+        &self,
+        service: ServiceId,
+        end: Option<Timestamp>,
+    ) -> impl DoubleEndedIterator<Item = &Arc<Task>> {
+        let first = (service, end, TaskId::from_bits(0));
+        let last = (service, Some(Timestamp::MAX), TaskId::from_bits(u128::MAX));
+        let ids = self.index.counts.notable.range(first..=last);
+        ids.filter_map(|(_, _, task)| self.tasks.get(task))
     }
 
     /// The tasks of a service that should run, but that an error keeps from getting a node or from starting.

@@ -15,6 +15,7 @@ use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
 use super::counts::Counts;
+use super::restless::Restless;
 use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
 use crate::store::change::ApplyError;
@@ -39,6 +40,7 @@ pub(crate) struct Index {
     pub(super) unassigned: OrdSet<(ServiceId, u64, TaskId)>,
     pub(super) managers: OrdSet<NodeId>,
     pub(super) counts: Counts,
+    pub(super) restless: Restless,
     pub(super) usage: OrdMap<NodeId, Arc<NodeUsage>>,
     pub(super) placement: OrdMap<(ServiceId, NodeId), PlacementCount>,
     pub(super) network_tasks: OrdSet<(NetworkId, TaskId)>,

@@ -518,7 +518,8 @@ impl Store {
             }
             Object::Task(task) => {
                 self.index.task_changed(None, Some(&task))?;
-                self.tasks.insert(task.id, task);
+                self.tasks.insert(task.id, Arc::clone(&task));
+                self.review_slot(&task);
             }
             Object::Network(network) => {
                 self.index.network_changed(None, Some(&network))?;

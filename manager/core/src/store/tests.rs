@@ -71,6 +71,7 @@ pub(crate) fn check_indexes(store: &Store) {
     fresh.port_cursor = store.index.port_cursor;
     fresh.vni_cursor = store.index.vni_cursor;
     fresh.subnet_cursor = store.index.subnet_cursor;
+    fresh.restless = super::restless::rebuilt(store);
     assert_eq!(fresh, store.index);
 }
 

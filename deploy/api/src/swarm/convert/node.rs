@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use shoal_manager_core::network::hosts::{Problem, problems};
+use shoal_manager_core::report::trouble::{Trouble, hosts};
 use shoal_manager_core::store::Store;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeDescription};
@@ -74,16 +74,19 @@ pub(crate) fn node(
         },
         manager_status: manager,
         level: told.or(stored).map(|level| level.max(FIRST_LEVEL)),
-        problems: problems(store, node).into_iter().map(problem).collect(),
+        problems: hosts::of(store, node)
+            .into_iter()
+            .filter_map(problem)
+            .collect(),
     }
 }
 
-fn problem(problem: Problem) -> model::NodeProblem {
-    model::NodeProblem {
-        kind: problem.kind.to_owned(),
-        message: problem.message,
-        service_id: problem.service.map(|id| id.to_string()),
-    }
+fn problem(trouble: Trouble) -> Option<model::NodeProblem> {
+    Some(model::NodeProblem {
+        kind: trouble.kind.row().node?.to_owned(),
+        message: trouble.detail,
+        service_id: trouble.service.map(|id| id.to_string()),
+    })
 }
 
 fn description(description: &NodeDescription) -> model::NodeDescription {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use shoal_proto::backup::{BackupSpec, Chore, Runs};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Service, Task, Usage, Volume, VolumeUser};
-use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Storage;
@@ -189,7 +188,7 @@ impl Subject {
 
 /// Returns the volumes of each slot. Slots with the same volumes count once.
 fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<Arc<Volume>>)> {
-    let is_stopped = service.spec.mode == ServiceMode::Replicated { replicas: 0 };
+    let is_stopped = service.spec.mode.is_stopped();
     let mut slots = BTreeMap::<_, Vec<_>>::new();
     for volume in store.volumes_of_service(&service.spec.name) {
         for user in volume

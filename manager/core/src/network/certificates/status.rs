@@ -1,6 +1,7 @@
 //! The state of a host's certificate, and its explanation for users.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_proto::certificate::{AcmeSpec, Setback};
 use shoal_proto::route::{Route, is_local};
@@ -11,6 +12,19 @@ use super::limits::{Budget, Exhausted, NEW_HOSTS_OF_DOMAIN, ORDERS_IN_PERIOD, OR
 use super::wait::{self, Hold};
 use crate::network::routes::{Issuer, issuer};
 use crate::store::Store;
+
+/// The longest time before its end from which an own certificate is reported.
+const LONGEST_NOTICE: Duration = Duration::from_hours(30 * 24);
+
+/// By host.
+pub type Statuses = BTreeMap<String, Status>;
+
+/// The dates of an own certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Period {
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
@@ -55,22 +69,80 @@ impl State {
     }
 }
 
-/// Returns `None` if the host has no route for HTTPS. This crate cannot read own certificates, so they have no times.
-pub fn status(store: &Store, host: &str, now: Timestamp) -> Option<Status> {
-    let source = issuer(store, host)?;
-    let record = store.certificate(host);
-    let issued = record.and_then(|record| record.issued.as_ref());
-    let issued = issued.filter(|_| !matches!(source, Issuer::Own(..)));
-    let chosen = store.routing().acme.directory();
+/// Returns the states of all hosts with HTTPS. This crate cannot read certificates, so `read_own` tells the dates of a
+/// host's own certificate, or why it is useless.
+pub fn statuses(
+    store: &Store,
+    now: Timestamp,
+    read_own: impl Fn(&str) -> Result<Period, String>,
+) -> Statuses {
+    let shared = Shared {
+        hold: Hold::of(store),
+        budget: Budget::read(store, now),
+        account_failure: wait::account_failure(store).map(|(_, failure)| failure),
+    };
+    let status = |host: &str| {
+        let status = match issuer(store, host)? {
+            Issuer::Own(..) => of_own(host, read_own(host), now),
+            source => of_issued(store, &shared, host, source, now),
+        };
+        Some((host.to_owned(), status))
+    };
+    store.routed_hosts().filter_map(status).collect()
+}
 
-    let (issuer, (state, cause)) = match source {
-        Issuer::Own(..) => ("own", (State::Own, String::new())),
-        Issuer::Local if issued.is_some() => ("cluster", (State::Valid, String::new())),
-        Issuer::Local => ("cluster", (State::Pending, "the leader signs one".into())),
-        Issuer::Acme => {
-            let directory = issued.map_or(chosen, |issued| &issued.directory);
-            (host_of(directory), of_acme(store, host, now))
+/// The facts that take a look at all nodes or certificates, and are equal for all hosts.
+struct Shared<'a> {
+    hold: Option<Hold>,
+    budget: Budget<'a>,
+    account_failure: Option<&'a Setback>,
+}
+
+/// An own certificate that is still valid has a message shortly before its end.
+fn of_own(host: &str, period: Result<Period, String>, now: Timestamp) -> Status {
+    let (state, fact) = match &period {
+        Ok(Period {
+            not_before,
+            not_after,
+        }) => {
+            let notice = (not_after.since(*not_before) / 5).min(LONGEST_NOTICE);
+            match not_after.since(now) {
+                Duration::ZERO => (State::Expired, Some(format!("expired at {not_after}"))),
+                left => (
+                    State::Own,
+                    (left <= notice).then(|| format!("ends at {not_after}")),
+                ),
+            }
         }
+        Err(flaw) => (State::Failing, Some(format!("is useless: {flaw}"))),
+    };
+    let message =
+        fact.map(|fact| format!("the own certificate of {host} {fact}; replace its secret"));
+    Status {
+        state,
+        issuer: "own".to_owned(),
+        not_after: period.map_or(Timestamp::ZERO, |period| period.not_after),
+        renew_at: Timestamp::ZERO,
+        message: message.unwrap_or_default(),
+    }
+}
+
+fn of_issued(
+    store: &Store,
+    shared: &Shared<'_>,
+    host: &str,
+    source: Issuer<'_>,
+    now: Timestamp,
+) -> Status {
+    let issued = store.certificate(host).and_then(|one| one.issued.as_ref());
+    let (issuer, (state, cause)) = if source == Issuer::Acme {
+        let chosen = store.routing().acme.directory();
+        let directory = issued.map_or(chosen, |issued| &issued.directory);
+        (host_of(directory), of_acme(store, shared, host, now))
+    } else if issued.is_some() {
+        ("cluster", (State::Valid, String::new()))
+    } else {
+        ("cluster", (State::Pending, "the leader signs one".into()))
     };
 
     let is_expired = issued.is_some_and(|issued| issued.not_after <= now);
@@ -81,7 +153,7 @@ pub fn status(store: &Store, host: &str, now: Timestamp) -> Option<Status> {
         }
         Some(one) => format!("the certificate of {host} ends at {}", one.not_after),
     };
-    Some(Status {
+    Status {
         state: if is_expired { State::Expired } else { state },
         issuer: issuer.to_owned(),
         not_after: issued.map_or(Timestamp::ZERO, |issued| issued.not_after),
@@ -91,18 +163,17 @@ pub fn status(store: &Store, host: &str, now: Timestamp) -> Option<Status> {
             true => cause,
             false => format!("{lead}: {cause}"),
         },
-    })
+    }
 }
 
 /// Returns the hosts of a service that have HTTPS, each once, with their states.
 pub fn of_spec<'a>(
-    store: &'a Store,
+    statuses: &'a Statuses,
     spec: &'a ServiceSpec,
-    now: Timestamp,
-) -> impl Iterator<Item = (&'a str, Status)> {
+) -> impl Iterator<Item = (&'a str, &'a Status)> {
     let encrypted = spec.routes.iter().filter(|route| !route.is_plain);
     let hosts = BTreeSet::from_iter(encrypted.flat_map(Route::hosts)).into_iter();
-    hosts.filter_map(move |host| Some((host, status(store, host, now)?)))
+    hosts.filter_map(move |host| Some((host, statuses.get(host)?)))
 }
 
 /// Tells how to agree to the authority's terms, if a route of the spec waits for that. The spec need not be stored.
@@ -135,10 +206,9 @@ fn terms(acme: &AcmeSpec) -> String {
 }
 
 /// Returns the state, apart from the expiry, and its cause.
-fn of_acme(store: &Store, host: &str, now: Timestamp) -> (State, String) {
+fn of_acme(store: &Store, shared: &Shared<'_>, host: &str, now: Timestamp) -> (State, String) {
     let acme = &store.routing().acme;
-    let hold = Hold::of(store);
-    if hold == Some(Hold::Terms) {
+    if shared.hold == Some(Hold::Terms) {
         return (State::NeedsTerms, terms(acme));
     }
     if !wait::needs_order(store, host, now) {
@@ -150,8 +220,13 @@ fn of_acme(store: &Store, host: &str, now: Timestamp) -> (State, String) {
         true => State::Valid,
         false => State::Pending,
     };
-    let next = wait::next_attempt_at(store, host);
-    let cause = match (hold, wait::failure(store, host)) {
+    let failure = match wait::account(store) {
+        Some(_) => wait::failure(store, host),
+        None => shared.account_failure,
+    };
+    let retry_at = failure.map_or(Timestamp::ZERO, |one| one.retry_at);
+    let next = retry_at.max(wait::allowed_at(store, host));
+    let cause = match (shared.hold, failure) {
         (Some(Hold::Unconfirmed), _) => {
             "a restored cluster orders none until `shoal swarm restore --confirm`".to_owned()
         }
@@ -161,7 +236,7 @@ fn of_acme(store: &Store, host: &str, now: Timestamp) -> (State, String) {
             "it had {ORDERS_OF_HOST} orders within an hour; the next begins at {}",
             next.whole_seconds()
         ),
-        (None, None) => progress(store, host, now),
+        (None, None) => progress(store, &shared.budget, host),
     };
     (state, cause)
 }
@@ -184,10 +259,10 @@ fn explain(failure: &Setback, host: &str, next: Timestamp, now: Timestamp) -> St
     parts.join("; ")
 }
 
-fn progress(store: &Store, host: &str, now: Timestamp) -> String {
+fn progress(store: &Store, budget: &Budget<'_>, host: &str) -> String {
     let exhausted = match wait::has_open_order(store, host) {
         true => None,
-        false => Budget::read(store, now).exhausted(host),
+        false => budget.exhausted(host),
     };
     match exhausted {
         None => {

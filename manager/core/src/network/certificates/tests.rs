@@ -16,8 +16,8 @@ use shoal_proto::time::Timestamp;
 
 use super::limits::registered_domain;
 use super::*;
-use crate::report::diagnosis::{Diagnosis, Kind, Severity};
-use crate::report::health::{Condition, ServiceHealth};
+use crate::report::diagnosis::{Kind, Severity};
+use crate::report::health::Condition;
 use crate::report::incident::{Incident, incidents};
 use crate::store::change::{Change, ObjectKey};
 use crate::testing::{World, replicated};
@@ -183,7 +183,7 @@ impl Site {
     }
 
     fn status(&self, host: &str) -> Status {
-        status(&self.0.store, host, self.0.now).unwrap()
+        self.0.certificates().remove(host).unwrap()
     }
 
     #[track_caller]
@@ -208,7 +208,7 @@ fn nothing_is_due_without_routes_and_a_plain_route_needs_only_the_hop_key() {
     site.deploy(1, "http://shop.example.com:80");
     assert_eq!(site.due(), [Job::MakeHopKey]);
     assert_eq!(due(&site.0.store, site.0.now, &[Job::MakeHopKey]), []);
-    assert_eq!(status(&site.0.store, HOST, site.0.now), None);
+    assert_eq!(site.0.certificates().get(HOST), None);
 }
 
 #[test]
@@ -428,11 +428,10 @@ fn nothing_is_written_below_the_level() {
 fn diagnosis_health_and_events_tell_of_a_certificate() {
     let mut site = Site::ready("shop.example.com:80");
     let told = |site: &Site| {
-        let World { store, now, .. } = &site.0;
-        let service = store.service(ServiceId::from_bits(1)).unwrap();
-        let findings = Diagnosis::of(store, service, *now).findings;
+        let id = ServiceId::from_bits(1);
+        let findings = site.0.diagnosis(id).findings;
         let finding = findings.iter().find(|one| one.kind == Kind::Certificate);
-        let condition = ServiceHealth::of(store, service, *now).health.condition;
+        let condition = site.0.health(id).health.condition;
         (
             finding.map(|one| one.severity),
             condition == Condition::NeedsCertificate,

@@ -78,7 +78,7 @@ pub(super) fn next_attempt_at(store: &Store, host: &str) -> Timestamp {
     after_failure.max(allowed_at(store, host))
 }
 
-fn allowed_at(store: &Store, host: &str) -> Timestamp {
+pub(super) fn allowed_at(store: &Store, host: &str) -> Timestamp {
     let directory = store.routing().acme.directory();
     match store.certificate(host) {
         Some(record) if !has_open_order(store, host) => next_order_at(record, directory),

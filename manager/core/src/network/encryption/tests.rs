@@ -12,7 +12,7 @@ use shoal_proto::spec::{PortConfig, ServiceSpec};
 
 use super::*;
 use crate::dispatch::{Hub, full};
-use crate::network::hosts::problems;
+use crate::report::trouble::hosts;
 use crate::testing::{World, attachable, global, joining, on, port, replicated, with_task};
 
 fn encrypted(name: &str) -> NetworkSpec {
@@ -173,8 +173,11 @@ fn a_node_cannot_take_the_key_or_the_address_of_another() {
     report_key(&mut world, other, 1);
     assert_eq!(node(&world, other).tunnel, None);
     assert_eq!(
-        problems(&world.store, &node(&world, other))[0].kind,
-        "encryption"
+        hosts::of(&world.store, &node(&world, other))[0]
+            .kind
+            .row()
+            .node,
+        Some("encryption")
     );
 
     report_key(&mut world, other, 2);
@@ -234,7 +237,7 @@ fn an_old_node_that_joins_later_gets_nothing_encrypted_until_its_upgrade() {
         "{refusal}"
     );
     assert_eq!(
-        problems(&world.store, world.store.node(old).unwrap()).len(),
+        hosts::of(&world.store, world.store.node(old).unwrap()).len(),
         1
     );
 

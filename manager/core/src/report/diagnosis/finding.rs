@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use shoal_proto::object::Task;
 
-use crate::report::health::{BackupTrouble, DataFault, DataTrouble};
+use crate::report::trouble::Trouble;
 use crate::scheduler::Exclusion;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,7 +117,12 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub fn problem(kind: Kind, message: impl Into<String>) -> Self {
+    /// Returns `None` if the diagnosis does not name the kind of the trouble.
+    pub(super) fn of(trouble: Trouble) -> Option<Self> {
+        Some(Self::problem(trouble.kind.row().why?, trouble.detail).advise(trouble.advice))
+    }
+
+    pub(super) fn problem(kind: Kind, message: impl Into<String>) -> Self {
         Self {
             severity: Severity::Problem,
             kind,
@@ -154,24 +159,6 @@ impl Finding {
 
     pub(super) fn is_note(&self) -> bool {
         self.severity == Severity::Note
-    }
-}
-
-impl From<BackupTrouble> for Finding {
-    fn from(trouble: BackupTrouble) -> Self {
-        let advice = format!("remove the cause; the next step is `{}`", trouble.command);
-        Self::problem(Kind::Backup, trouble.message).advise(advice)
-    }
-}
-
-impl From<DataTrouble<'_>> for Finding {
-    fn from(trouble: DataTrouble<'_>) -> Self {
-        let kind = match trouble.fault {
-            DataFault::Left => Kind::DataLeft,
-            DataFault::Awaited => Kind::Volume,
-            DataFault::Unmoved => Kind::VolumeMove,
-        };
-        Self::problem(kind, trouble.message).advise(trouble.advice)
     }
 }
 

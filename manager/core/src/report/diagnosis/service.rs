@@ -1,17 +1,17 @@
-//! The findings about a whole service: its update, its run, its nodes, its volumes and its ports.
+//! The findings about a whole service: its update, its run, its nodes, its volumes, its ports and its certificates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume};
-use shoal_proto::spec::{Availability, ServiceMode};
+use shoal_proto::rollout::Hold;
+use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
-use crate::network::hosts::problems;
-use crate::report::health::{self, BackupTrouble, Condition, DataTrouble, JobFault, JobTrouble};
+use crate::network::certificates::{State, Statuses, of_spec};
+use crate::report::trouble::{self, Trouble, hosts, jobs, services};
 use crate::scheduler::exclusions;
-use crate::services::revision::beyond_previous;
 use crate::slot::restart::has_ended_by_itself;
 use crate::slot::{Eligible, is_alive};
 
@@ -37,28 +37,27 @@ pub(super) fn global_nodes(case: Case<'_>) -> BTreeSet<NodeId> {
         .collect()
 }
 
-pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<Finding> {
-    let service = case.service;
-    let mut findings = of_ports(case);
-    findings.extend(DataTrouble::of_service(case.store, service).map(Finding::from));
-    findings.extend(
-        BackupTrouble::of_service(case.store, service)
-            .into_iter()
-            .map(Finding::from),
-    );
-    findings.extend(
-        case.store
-            .volumes_of_service(&service.spec.name)
-            .filter_map(|volume| of_move(case, volume)),
-    );
+pub(super) fn findings(
+    case: Case<'_>,
+    hosts: &Statuses,
+    global_nodes: &BTreeSet<NodeId>,
+) -> Vec<Finding> {
+    let Case {
+        store,
+        service,
+        now,
+    } = case;
+    let mut troubles = of_ports(case);
+    troubles.extend(trouble::around(store, service, hosts, now));
+    troubles.extend(jobs::of_runs(store, service));
+    let mut findings = Vec::from_iter(troubles.into_iter().filter_map(Finding::of));
 
-    let is_stopped = service.spec.mode == ServiceMode::Replicated { replicas: 0 };
-    if let Some(status) = service.update_status.as_ref().filter(|_| !is_stopped) {
+    let volumes = store.volumes_of_service(&service.spec.name);
+    findings.extend(volumes.filter_map(|volume| of_move(case, volume)));
+    let update = service.update_status.as_ref();
+    if let Some(status) = update.filter(|_| !service.spec.mode.is_stopped()) {
         findings.extend(of_update(service, status));
         findings.extend(culprit(case, status).map(failure::describe));
-    }
-    for trouble in JobTrouble::of_runs(case.store, service) {
-        findings.push(of_job(service, trouble));
     }
 
     let needs_nodes = !service.spec.mode.is_job() || service.job.is_running();
@@ -68,17 +67,17 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
     findings
 }
 
-fn of_job(service: &Service, trouble: JobTrouble) -> Finding {
-    match trouble.fault {
-        JobFault::Failed => Finding::problem(Kind::JobFailed, trouble.message).advise(format!(
-            "the problem ends when a run completes; `shoal service logs {}` shows the output",
-            service.spec.name
-        )),
-        JobFault::Stuck => Finding::problem(Kind::JobStuck, trouble.message).advise(format!(
-            "`{}` stops it and begins another; --job-timeout limits each run",
-            trouble.command
-        )),
-    }
+/// Returns the news of certificates that need no person.
+pub(super) fn of_certificates<'a>(
+    case: Case<'a>,
+    hosts: &'a Statuses,
+) -> impl Iterator<Item = Finding> {
+    of_spec(hosts, &case.service.spec).filter_map(|(_, status)| match status.state {
+        _ if status.message.is_empty() => None,
+        State::Valid => Some(Finding::note(Kind::Certificate, &status.message)),
+        State::Pending => Some(Finding::waiting(Kind::Certificate, &status.message)),
+        _ => None,
+    })
 }
 
 fn of_move(case: Case<'_>, volume: &Volume) -> Option<Finding> {
@@ -94,37 +93,30 @@ fn of_move(case: Case<'_>, volume: &Volume) -> Option<Finding> {
 }
 
 fn of_update(service: &Service, status: &UpdateStatus) -> Option<Finding> {
-    let name = &service.spec.name;
-    // After several failed updates, the previous spec is broken, too.
-    let target = beyond_previous(service)
-        .and(service.last_good())
-        .map_or("", |_| "--to last-good ");
     let message = &status.message;
-    Some(match (health::of_update(status)?.0, status.state) {
-        (Condition::Canary, _) => Finding::waiting(Kind::Canary, message),
-        (Condition::UpdateHeld, _) => {
-            Finding::waiting(Kind::UpdatePaused, "a user has paused the update")
-                .advise(format!("`shoal service resume {name}` continues it"))
+    if let Some(mut trouble) = services::of_update(service) {
+        // The message also tells how far the rollback has come.
+        trouble.detail.clone_from(message);
+        return Finding::of(trouble);
+    }
+
+    Some(match (status.hold, status.state) {
+        (Some(Hold::Canary), _) => Finding::waiting(Kind::Canary, message),
+        (Some(Hold::User), _) => {
+            let advice = format!("`shoal service resume {}` continues it", service.spec.name);
+            Finding::waiting(Kind::UpdatePaused, "a user has paused the update").advise(advice)
         }
-        (Condition::UpdateFailed, UpdateState::Paused) => {
-            Finding::problem(Kind::UpdatePaused, message).advise(format!(
-                "update the service again, or run `shoal service rollback {target}{name}`"
-            ))
+        (_, UpdateState::Updating | UpdateState::RollbackStarted) => {
+            Finding::waiting(Kind::Updating, message)
         }
-        (Condition::UpdateFailed, _) => Finding::problem(Kind::UpdatePaused, message).advise(
-            format!("`shoal service history {name}` shows the specs that have worked"),
-        ),
-        _ if !status.rollback_reason.is_empty() => Finding::problem(Kind::RolledBack, message)
-            .advise(format!(
-                "`shoal service history {name}` shows the change that failed"
-            )),
-        _ => Finding::waiting(Kind::Updating, message),
+        _ => return None,
     })
 }
 
 /// Returns the last failed task of a failed update. Its slot may look well, because an old task runs there.
 fn culprit<'a>(case: Case<'a>, status: &UpdateStatus) -> Option<&'a Arc<Task>> {
-    let failed_version = if health::of_update(status)?.0 == Condition::UpdateFailed {
+    let trouble = services::of_update(case.service);
+    let failed_version = if trouble.is_some_and(|one| one.kind == trouble::Kind::UpdateFailed) {
         case.service.spec_version
     } else if status.rollback_reason.is_empty() {
         return None;
@@ -171,19 +163,17 @@ fn imagined_task(case: Case<'_>, node: NodeId) -> Arc<Task> {
     })
 }
 
-/// Returns the problems that nodes have with the published ports of the service.
-fn of_ports(case: Case<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+/// Returns the troubles that nodes have with the published ports of the service.
+fn of_ports(case: Case<'_>) -> Vec<Trouble> {
+    let mut all = Vec::new();
     for node in case.store.nodes() {
-        for problem in problems(case.store, node) {
-            if problem.service == Some(case.service.id) {
-                let name = case.store.node_name(node.id);
-                findings.push(Finding::problem(
-                    Kind::Port,
-                    format!("node {name}: {}", problem.message),
-                ));
+        for mut trouble in hosts::of(case.store, node) {
+            if trouble.service == Some(case.service.id) {
+                trouble.detail =
+                    format!("node {}: {}", case.store.node_name(node.id), trouble.detail);
+                all.push(trouble);
             }
         }
     }
-    findings
+    all
 }

@@ -10,7 +10,7 @@ use shoal_proto::task_state::TaskState;
 
 use super::{Case, Finding, Kind, Severity, failure};
 use crate::cluster::privileges;
-use crate::report::health::DataTrouble;
+use crate::report::trouble::data;
 use crate::scheduler::awaited_writer;
 use crate::slot::is_alive;
 use crate::slot::restart::{CRASH_WINDOW, has_ended_by_itself, is_gone, should_restart};
@@ -103,8 +103,8 @@ fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     let status = &task.status;
     let node = task.node_id.and_then(|id| case.store.node(id));
 
-    let finding = if let Some(trouble) = DataTrouble::of_task(case.store, task) {
-        trouble.into()
+    let finding = if let Some(finding) = data::of_task(case.store, task).and_then(Finding::of) {
+        finding
     } else if status.state < TaskState::Assigned {
         without_node(case, task)
     } else if node.is_none_or(|node| !node.status.is_responsive()) {

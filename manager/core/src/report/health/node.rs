@@ -3,8 +3,8 @@
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Availability;
 
-use super::{BackupTrouble, Condition, DataTrouble, Health};
-use crate::network::hosts::{Problem, problems};
+use super::{Condition, Health};
+use crate::report::trouble::{Trouble, backups, data, hosts, nodes};
 use crate::slot::drain::awaited_volumes;
 use crate::store::Store;
 
@@ -18,42 +18,31 @@ pub enum ManagerFault {
 #[derive(Debug)]
 pub struct NodeHealth {
     pub health: Health,
-    pub problems: Vec<Problem>,
+    /// The troubles of the node's host.
+    pub problems: Vec<Trouble>,
 }
 
 impl NodeHealth {
     pub fn of(store: &Store, node: &Node, fault: Option<ManagerFault>) -> Self {
-        let Self { health, problems } = Self::of_machine(store, node, fault);
-        let health = health
-            .or_trouble(DataTrouble::of_node(store, node.id).map(DataTrouble::health))
-            .or_trouble(BackupTrouble::of_node(store, node).map(BackupTrouble::health));
-        Self { health, problems }
-    }
-
-    /// Leaves out the troubles with data.
-    pub(crate) fn of_machine(store: &Store, node: &Node, fault: Option<ManagerFault>) -> Self {
-        let problems = problems(store, node);
-        let is_spare = node.spec.availability == Availability::Drain && node.manager.is_none();
-        let health = match (node.status.state, fault) {
-            // A drain before a shutdown is the usual way of maintenance.
-            (NodeState::Down, None) if is_spare => {
-                Condition::Drained.because("the node sends no heartbeats")
+        let problems = hosts::of(store, node);
+        let loss = nodes::loss(node, fault);
+        let loss = loss.and_then(|(kind, reason)| Some(kind.row().health?.because(reason)));
+        let impairment = problems.iter().find_map(|one| one.kind.row().health);
+        let health = match (loss, node.status.state, impairment) {
+            (Some(loss), ..) => loss,
+            (_, NodeState::Down, _) => Condition::Drained.because("the node sends no heartbeats"),
+            (_, NodeState::Disconnected, _) => Condition::Left.into(),
+            (.., Some(condition)) => {
+                let details = Vec::from_iter(problems.iter().map(|one| one.detail.as_str()));
+                condition.because(details.join("; "))
             }
-            (NodeState::Down, _) => Condition::Down.because("the node sends no heartbeats"),
-            (NodeState::Disconnected, _) => Condition::Left.into(),
-            (_, Some(ManagerFault::Unreachable)) => {
-                Condition::Unreachable.because("the other managers cannot reach this manager")
-            }
-            (_, Some(ManagerFault::Diverged)) => {
-                Condition::Diverged.because("this manager has another state than the leader")
-            }
-            _ if !problems.is_empty() => {
-                let messages = Vec::from_iter(problems.iter().map(|one| one.message.as_str()));
-                Condition::Impaired.because(messages.join("; "))
-            }
-            (NodeState::Unknown, None) => Condition::Joining.into(),
-            (NodeState::Ready, None) => of_availability(store, node),
+            (_, NodeState::Unknown, _) => Condition::Joining.into(),
+            (_, NodeState::Ready, _) => of_availability(store, node),
         };
+
+        // Lists have no row for the cluster, so each manager shows its troubles.
+        let of_cluster = node.manager.iter().flat_map(|_| backups::of_cluster(store));
+        let health = health.or_trouble(data::of_node(store, node.id).into_iter().chain(of_cluster));
         Self { health, problems }
     }
 }

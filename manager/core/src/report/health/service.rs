@@ -10,9 +10,9 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::tasks;
-use super::{BackupTrouble, Condition, DataTrouble, Health, JobTrouble, TaskFault, TaskHealth};
-use crate::network::certificates;
+use super::{Condition, Health, TaskHealth, tasks};
+use crate::network::certificates::Statuses;
+use crate::report::trouble::{self, jobs, services};
 use crate::services::job::Progress;
 use crate::slot::is_up_to_date;
 use crate::slot::restart::is_gone;
@@ -56,50 +56,34 @@ pub struct ServiceHealth<'a> {
 }
 
 impl<'a> ServiceHealth<'a> {
-    pub fn of(store: &'a Store, service: &Arc<Service>, now: Timestamp) -> Self {
+    pub fn of(store: &'a Store, service: &Arc<Service>, hosts: &Statuses, now: Timestamp) -> Self {
         let mut recent_failures = 0;
         let mut newest_error = None;
-        for task in store.notable_tasks(service.id) {
+        for task in store.tasks_with_errors(service.id) {
+            let is_old = task.status.state.is_terminal() && now.since(task.ended_at) >= RECENT;
+            if is_old && newest_error.is_some() {
+                break;
+            }
             let error = error_of(store, service, task);
             if !error.is_empty() && is_up_to_date(store, task, service) {
-                recent_failures +=
-                    usize::from(has_failed(task) && now.since(task.ended_at) < RECENT);
+                recent_failures += usize::from(has_failed(task) && !is_old);
                 newest_error = newest_error.max(Some((task.meta.created_at, error)));
             }
         }
 
         let error = newest_error.map(|(_, error)| error);
-        // A job whose task waits for its volume would merely count as running.
-        let waiting = store
-            .notable_tasks(service.id)
-            .filter(|_| service.spec.mode.is_job());
-        let waits = waiting.filter_map(|task| DataTrouble::of_task(store, task));
-        let trouble = DataTrouble::of_service(store, service).chain(waits).next();
-        let unprotected = BackupTrouble::of_service(store, service).into_iter().next();
-        let health = match JobTrouble::of(store, service) {
-            Some(of_job) => of_job.health(),
-            None => rate(
-                service,
-                &TaskHealth::of(store, service, now),
-                error.unwrap_or_default(),
-            ),
-        };
+        let of_job = jobs::of(store, service).and_then(|one| Health::of(&one));
+        let health = of_job.unwrap_or_else(|| {
+            let tasks = TaskHealth::of(store, service, now);
+            rate(service, &tasks, error.unwrap_or_default())
+        });
         Self {
-            health: health
-                .or_trouble(trouble.map(DataTrouble::health))
-                .or_trouble(of_certificates(store, service, now))
-                .or_trouble(unprotected.map(BackupTrouble::health)),
+            health: health.or_trouble(trouble::around(store, service, hosts, now)),
             tasks: TaskCounts::of(store, service),
             recent_failures,
             error,
         }
     }
-}
-
-fn of_certificates(store: &Store, service: &Service, now: Timestamp) -> Option<Health> {
-    let mut all = certificates::of_spec(store, &service.spec, now);
-    let (_, status) = all.find(|(_, status)| status.state.needs_a_person())?;
-    Some(Condition::NeedsCertificate.because(status.message))
 }
 
 fn has_failed(task: &Task) -> bool {
@@ -126,14 +110,19 @@ fn rate(service: &Service, tasks: &TaskHealth, error: &str) -> Health {
     } = *tasks;
     match service.spec.mode {
         mode if mode.is_job() => return of_job(service).because(error),
-        ServiceMode::Replicated { replicas: 0 } => return Condition::Stopped.into(),
+        mode if mode.is_stopped() => return Condition::Stopped.into(),
         _ => {}
     }
 
-    let update = service.update_status.as_ref().and_then(of_update);
-    match (tasks.fault, update) {
-        (Some(TaskFault::StuckUpdate), _) => Condition::UpdateStuck.because(tasks.reason()),
-        (Some(_), _) if running == 0 || needed == 0 => Condition::Down.because(tasks.reason()),
+    let failure = services::of_update(service);
+    let update = match &failure {
+        Some(trouble) => trouble.kind.row().health.zip(Some(trouble.detail.as_str())),
+        None => service.update_status.as_ref().and_then(of_update),
+    };
+    match (tasks.trouble().and_then(|kind| kind.row().health), update) {
+        (Some(worst @ (Condition::UpdateStuck | Condition::Down)), _) => {
+            worst.because(tasks.reason())
+        }
         (None, Some((Condition::Updating, _))) => Condition::Updating.because(error),
         (None, Some((Condition::RollingBack, reason))) => Condition::RollingBack.because(reason),
         (_, Some((halted, reason)))
@@ -141,8 +130,7 @@ fn rate(service: &Service, tasks: &TaskHealth, error: &str) -> Health {
         {
             halted.because(reason)
         }
-        (Some(_), _) if running < needed => Condition::Degraded.because(tasks.reason()),
-        (Some(_), _) => Condition::Restarting.because(tasks.reason()),
+        (Some(condition), _) => condition.because(tasks.reason()),
         _ if running < needed => {
             Condition::Starting.because(format!("{running} of {needed} running"))
         }
@@ -163,27 +151,24 @@ fn of_job(job: &Service) -> Condition {
     }
 }
 
-/// Returns the condition of an update with its reason; `None` if the update has ended as the user wanted.
-pub(crate) fn of_update(status: &UpdateStatus) -> Option<(Condition, &str)> {
+/// Returns the condition of an update without a trouble, with its reason; `None` if the update has ended.
+fn of_update(status: &UpdateStatus) -> Option<(Condition, &str)> {
     Some(match (status.hold, status.state) {
         (Some(Hold::Canary), _) if status.comparison.is_some() => {
             (Condition::Canary, "the canaries lack requests")
         }
         (Some(Hold::Canary), _) => (Condition::Canary, "the update waits for promotion"),
         (Some(Hold::User), _) => (Condition::UpdateHeld, &status.message),
-        (_, UpdateState::Paused | UpdateState::RollbackPaused) => {
-            (Condition::UpdateFailed, &status.message)
-        }
         (_, UpdateState::Updating) => (Condition::Updating, &status.message),
         (_, UpdateState::RollbackStarted) => (Condition::RollingBack, &status.rollback_reason),
-        _ if status.rollback_reason.is_empty() => return None,
-        _ => (Condition::RolledBack, &status.rollback_reason),
+        _ => return None,
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::health::TaskFault;
     use crate::testing::{global, replicated};
 
     fn web(replicas: u64) -> Service {

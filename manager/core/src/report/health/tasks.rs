@@ -7,22 +7,20 @@ use std::time::Duration;
 
 use shoal_proto::cause::Cause;
 use shoal_proto::object::{Service, Slot, Task, UpdateState};
-use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::TaskCounts;
 use super::slot::{SlotState, judge};
+use crate::report::trouble::Kind;
 use crate::services::update::blocked_task;
 use crate::slot::{Eligible, is_runnable, tasks_in};
-use crate::store::Store;
 use crate::store::plan::SlotKey;
+use crate::store::{Store, start_deadline};
 use crate::volumes::moves::awaits_move;
 
-/// Time for which a task may stay in one state before its start.
-const PATIENCE: Duration = Duration::from_mins(2);
-/// The same for a pull, and for a start beyond the times of its health check. The node reports their failures.
-const NODE_PATIENCE: Duration = Duration::from_mins(15);
+/// A slot that has been calm for this time is well. No crash loop is remembered for so long.
+const CALM: Duration = Duration::from_mins(6);
 /// Time in which the leader creates the tasks of a changed service.
 const PLAN_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -47,10 +45,10 @@ pub struct TaskHealth {
 }
 
 impl TaskHealth {
-    /// Jobs have [`JobTrouble`](super::JobTrouble) instead.
+    /// Jobs have [troubles of their own](crate::report::trouble::jobs).
     pub fn of(store: &Store, service: &Arc<Service>, now: Timestamp) -> Self {
         let mode = service.spec.mode;
-        if mode.is_job() || mode == (ServiceMode::Replicated { replicas: 0 }) {
+        if mode.is_job() || mode.is_stopped() {
             return Self::default();
         }
 
@@ -64,7 +62,8 @@ impl TaskHealth {
         // A global service keeps old tasks on the nodes that it has left.
         let eligible = LazyCell::new(|| Eligible::new(service));
         let is_kept = |node| eligible.keeps(store.node(node).map(Arc::as_ref));
-        let slots = BTreeSet::from_iter(store.notable_tasks(service.id).map(|task| task.slot()));
+        let long_ago = Timestamp(now.0.saturating_sub(Timestamp::ZERO.after(CALM).0));
+        let slots = BTreeSet::from_iter(store.restless_slots(service.id, long_ago));
         for slot in slots
             .into_iter()
             .filter(|slot| slot.node().is_none_or(is_kept))
@@ -108,6 +107,19 @@ impl TaskHealth {
         state
     }
 
+    pub(in crate::report) fn trouble(&self) -> Option<Kind> {
+        let is_down = self.running == 0 || self.needed == 0;
+        Some(match self.fault? {
+            TaskFault::StuckUpdate if self.running == 0 => Kind::UpdateStuckDown,
+            TaskFault::StuckUpdate => Kind::UpdateStuck,
+            TaskFault::Missing if is_down => Kind::AllTasksMissing,
+            TaskFault::Missing => Kind::TasksMissing,
+            TaskFault::Looping if is_down => Kind::CrashLoopDown,
+            TaskFault::Looping if self.running < self.needed => Kind::CrashLoopDegraded,
+            TaskFault::Looping => Kind::CrashLoop,
+        })
+    }
+
     /// Explains the fault.
     pub fn reason(&self) -> &str {
         match (&self.culprit, self.fault) {
@@ -133,27 +145,16 @@ impl TaskHealth {
         let is_short = self.running < self.needed;
         let has_error = is_short && self.culprit.is_some();
 
-        // Only a service that lacks tasks or changes them is worth reading its tasks.
-        let wanted = || {
-            let tasks = store.tasks_of_service(service.id);
-            tasks.filter(|task| is_runnable(task) && !task.is_on_standby)
-        };
-        // No task is older than its service, so the first deployment of a large one needs no reading.
-        let has_late_task = || {
-            now.since(service.meta.created_at) > PATIENCE
-                && wanted().any(|task| is_late(task, now) && !awaits_move(store, task))
-        };
-        let lacks_replacement = || {
-            now.since(service.meta.updated_at) > PLAN_PATIENCE
-                && (wanted().count() as u64) < self.needed
-        };
+        let has_late_task = || has_late_task(store, service, now);
+        let lacks_replacement = now.since(service.meta.updated_at) > PLAN_PATIENCE
+            && store.wanted_tasks(service.id) < self.needed;
 
         if self.needed == 0 && self.done.is_empty() || self.running == 0 && has_error {
             Some(TaskFault::Missing)
         } else if is_rolling {
             has_late_task().then_some(TaskFault::StuckUpdate)
         } else {
-            (has_error || is_short && (has_late_task() || lacks_replacement()))
+            (has_error || is_short && (lacks_replacement || has_late_task()))
                 .then_some(TaskFault::Missing)
         }
     }
@@ -166,19 +167,11 @@ pub(super) fn error_of(task: &Task) -> &str {
     }
 }
 
-fn is_late(task: &Task, now: Timestamp) -> bool {
-    let patience = match task.status.state {
-        // A prepared task waits for its turn, however long the task before it takes to stop.
-        state if state >= task.desired_state => return false,
-        TaskState::Preparing => NODE_PATIENCE,
-        TaskState::Starting => {
-            let checks = task.spec.container.healthcheck.iter();
-            let times = checks.flat_map(|check| [check.start_period, check.interval]);
-            times
-                .flatten()
-                .fold(NODE_PATIENCE, Duration::saturating_add)
-        }
-        _ => PATIENCE,
+/// A move may take any time. The tasks that wait for one have an error, so no other task has to be read.
+fn has_late_task(store: &Store, service: &Service, now: Timestamp) -> bool {
+    let late = store.late_tasks(service.id, now);
+    let is_excused = |task: &&Arc<Task>| {
+        start_deadline(task).is_some_and(|deadline| deadline < now) && awaits_move(store, task)
     };
-    now.since(task.meta.updated_at) > patience
+    late > 0 && late > store.hindered_tasks(service.id).filter(is_excused).count() as u64
 }

@@ -2,14 +2,13 @@
 
 mod messages;
 
-use shoal_proto::id::ServiceId;
+use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::*;
-use crate::network::certificates::State;
-use crate::report::diagnosis::Diagnosis;
-use crate::report::health::ServiceHealth;
+use crate::network::certificates::{State, Status};
+use crate::report::health::ManagerFault;
 use crate::testing::{Fate, World, global, image, port, replicated, with_task};
 
 const NONE: [&str; 0] = [];
@@ -23,9 +22,8 @@ fn keys(world: &World, outside: &Outside) -> Vec<String> {
 #[track_caller]
 fn assert_only(world: &World, id: ServiceId, expected: &str) {
     assert_eq!(world.problems(), [expected]);
-    let service = world.service(id);
-    assert!(!Diagnosis::of(&world.store, &service, world.now).is_as_wanted());
-    let health = ServiceHealth::of(&world.store, &service, world.now).health;
+    assert!(!world.diagnosis(id).is_as_wanted());
+    let health = world.health(id).health;
     assert!(health.condition.needs_a_person(), "{health:?}");
 }
 
@@ -135,7 +133,7 @@ fn a_program_that_has_completed_is_missing_only_if_it_is_a_server() {
     world.pass(3600);
     assert_eq!(world.problems(), NONE);
     for id in ids {
-        assert!(Diagnosis::of(&world.store, &world.service(id), world.now).is_as_wanted());
+        assert!(world.diagnosis(id).is_as_wanted());
     }
 
     let mut spec = once(replicated("web", 1));
@@ -281,7 +279,7 @@ fn a_certificate_is_a_risk_until_it_ends() {
         };
         let outside = Outside {
             voters: Some(Vec::new()),
-            certificates: vec![("a.test".to_owned(), status)],
+            certificates: [("a.test".to_owned(), status)].into(),
         };
         let found = find(&world.store, &outside, world.now);
         assert_eq!(found.first().map(|one| one.is_bad), expected, "{state:?}");
@@ -289,13 +287,41 @@ fn a_certificate_is_a_risk_until_it_ends() {
 }
 
 #[test]
-fn the_manual_explains_each_kind() {
-    let page = include_str!("../../../../../deploy/docs/monitor/problems.md");
-    let source = include_str!("../../../../../proto/src/problem.rs");
-    let names = source.lines().filter_map(|line| line.split_once("=> (\""));
-    let names = Vec::from_iter(names.filter_map(|(_, rest)| rest.split('"').next()));
-    assert!(names.contains(&Kind::Receiver.as_str()));
-    for name in names {
-        assert!(page.contains(&format!("| `{name}` |")), "{name}");
+fn a_look_reads_no_slot_that_merely_starts_or_has_recovered_long_ago() {
+    let mut world = World::new(2);
+    let web = world.create(replicated("web", 10));
+    world.run();
+    for task in world.running(web) {
+        world.report_error(task.id, TaskState::Failed, "exit 1");
     }
+    let recover = |world: &mut World| {
+        world.run();
+        world.pass(10);
+        world.run();
+    };
+    let restless = |world: &World, since| world.store.restless_slots(web, since).count();
+    let before = world.now;
+    recover(&mut world);
+    assert_eq!(restless(&world, before), 10);
+
+    world.pass(600);
+    let later = world.now;
+    world.scale(web, 50);
+    world.settle();
+    assert_eq!(restless(&world, later), 0);
+    assert_eq!(world.store.late_tasks(web, later), 0);
+    assert_eq!(world.problems(), NONE);
+    assert_eq!(world.health(web).error, Some("exit 1"));
+
+    world.pass(121);
+    assert_eq!(world.store.late_tasks(web, world.now), 40);
+    assert_eq!(world.problems(), ["replicas:web"]);
+
+    // Neither a new leader nor the end of the failed tasks leaves a wrong entry.
+    world.report_error(world.running(web)[0].id, TaskState::Failed, "exit 2");
+    world.fail_over();
+    assert_eq!(restless(&world, later), 1);
+    world.limit_history(0);
+    recover(&mut world);
+    crate::store::check_indexes(&world.store);
 }

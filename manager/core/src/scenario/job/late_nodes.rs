@@ -47,7 +47,7 @@ fn a_slow_node_keeps_its_task_and_blocks_no_other() {
             assert_eq!(running_on(&world, id, 2), slow);
         }
         let words = format!("on node n2, and has made the schedule skip {skipped} times");
-        assert_trouble(&world, id, JobFault::Stuck, &words);
+        assert_trouble(&world, id, Fault::JobSkipping, &words);
         assert_eq!(runs(&world, id).len(), 10);
         assert_eq!(runs(&world, id)[..2], [Running, Completed]);
 
@@ -76,7 +76,7 @@ fn a_failing_node_blocks_no_other_and_is_a_trouble_until_it_completes() {
                 failures += 1;
             }
             if second >= 10 {
-                assert_trouble(&world, id, JobFault::Failed, "node n2");
+                assert_trouble(&world, id, Fault::JobFailed, "node n2");
             }
         }
         assert!(failures >= 3, "{overlap:?}");
@@ -97,7 +97,7 @@ fn a_task_that_does_not_stop_holds_up_only_its_own_node() {
     world.stubborn = true;
     at(&mut world, 2, 0);
     assert_eq!(world.on_nodes(id), [(1, 1)].into());
-    assert_trouble(&world, id, JobFault::Failed, "node n2");
+    assert_trouble(&world, id, Fault::JobFailed, "node n2");
 
     world.stubborn = false;
     world.run();
@@ -116,7 +116,7 @@ fn a_late_node_that_is_lost_fails_its_run_and_returns_without_a_second_task() {
     world.run();
     end_on(&mut world, id, 1, TaskState::Complete);
     assert_eq!(runs(&world, id), [Failed, Completed]);
-    assert_trouble(&world, id, JobFault::Failed, "node n2: the node is down");
+    assert_trouble(&world, id, Fault::JobFailed, "node n2: the node is down");
 
     at(&mut world, 3, 0);
     world.stubborn = true;
@@ -143,7 +143,7 @@ fn a_late_node_keeps_the_deadline_of_its_run() {
     assert_trouble(
         &world,
         id,
-        JobFault::Failed,
+        Fault::JobFailed,
         "with unfinished work in node n2",
     );
     at(&mut world, 3, 0);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::schedule::{at, hourly};
 use super::*;
-use crate::report::diagnosis::{Diagnosis, Kind};
-use crate::report::health::{Condition, ServiceHealth};
+use crate::report::diagnosis::Kind;
+use crate::report::health::Condition;
 
 fn with_timeout(spec: ServiceSpec, seconds: u64) -> ServiceSpec {
     ServiceSpec {
@@ -17,8 +17,7 @@ fn with_timeout(spec: ServiceSpec, seconds: u64) -> ServiceSpec {
 /// Checks that the health and `service why` tell a trouble.
 #[track_caller]
 fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind) {
-    let service = world.service(id);
-    let rated = ServiceHealth::of(&world.store, &service, world.now);
+    let rated = world.health(id);
     assert_eq!(rated.health.condition, condition);
     let problem = match condition {
         Condition::Failed => "job-failed:job",
@@ -26,7 +25,7 @@ fn assert_told(world: &World, id: ServiceId, condition: Condition, kind: Kind) {
     };
     assert!(world.problems().contains(&problem.to_owned()));
 
-    let found = Diagnosis::of(&world.store, &service, world.now);
+    let found = world.diagnosis(id);
     assert!(!found.is_as_wanted());
     assert!(
         found.findings.iter().any(|one| one.kind == kind),
@@ -54,7 +53,7 @@ fn a_run_fails_at_its_deadline_also_under_another_leader() {
         assert_told(&world, id, Condition::Failed, Kind::JobFailed);
 
         run_again(&mut world, id, false).unwrap();
-        assert_trouble(&world, id, JobFault::Failed, "timed out");
+        assert_trouble(&world, id, Fault::JobFailed, "timed out");
         world.fates.insert("web:1".into(), Fate::Completes);
         world.run();
         assert!(world.problems().is_empty());
@@ -105,7 +104,7 @@ fn a_run_that_hangs_is_stuck_once_it_has_skipped_a_time() {
         world.fail_over();
         assert_told(&world, id, Condition::Stuck, Kind::JobStuck);
     }
-    assert_trouble(&world, id, JobFault::Stuck, "skip 10 times");
+    assert_trouble(&world, id, Fault::JobSkipping, "skip 10 times");
 
     // A new timeout also holds for the present run.
     world.update(id, |spec| spec.job_timeout = Some(Duration::from_mins(30)));
@@ -126,13 +125,13 @@ fn a_run_that_keeps_failing_is_a_trouble_until_a_run_completes() {
 
     for hour in 2..=4 {
         at(&mut world, hour, 0);
-        assert_trouble(&world, id, JobFault::Failed, "slot 1: task: non-zero exit");
+        assert_trouble(&world, id, Fault::JobFailed, "slot 1: task: non-zero exit");
         assert_told(&world, id, Condition::Failed, Kind::JobFailed);
     }
 
     world.fates.clear();
     run_again(&mut world, id, true).unwrap();
-    assert_eq!(fault(&world, id), Some(JobFault::Failed));
+    assert_eq!(fault(&world, id), Some(Fault::JobFailed));
     complete(&mut world, id);
     assert_eq!(fault(&world, id), None);
 }
@@ -146,7 +145,7 @@ fn a_failed_run_stays_a_trouble_during_the_next_one_at_each_level() {
         world.report_error(world.running(id)[0].id, TaskState::Failed, "exit 3");
         world.run();
         run_again(&mut world, id, false).unwrap();
-        assert_trouble(&world, id, JobFault::Failed, "slot 1: exit 3");
+        assert_trouble(&world, id, Fault::JobFailed, "slot 1: exit 3");
         complete(&mut world, id);
         assert_eq!(fault(&world, id), None);
     }

@@ -13,7 +13,7 @@ use super::*;
 use crate::cluster::recovery::{self, Survivor};
 use crate::data::backups::retention::{Snapshot, expired};
 use crate::data::backups::{due, restore, review};
-use crate::report::health::{BackupFault, BackupTrouble};
+use crate::report::trouble::{self, Kind};
 
 const HOUR: u64 = 3600;
 const DAY: i64 = 24 * 3600;
@@ -97,10 +97,10 @@ impl Site {
         }
     }
 
-    fn faults(&self) -> Vec<BackupFault> {
-        let all = BackupTrouble::all(&self.world.store).into_iter();
-        all.filter(|one| !one.service.is_empty())
-            .map(|one| one.fault)
+    fn faults(&self) -> Vec<Kind> {
+        let all = trouble::backups::all(&self.world.store).into_iter();
+        all.filter(|one| !one.subject.is_empty())
+            .map(|one| one.kind)
             .collect()
     }
 
@@ -154,12 +154,12 @@ fn a_backup_is_due_until_it_has_succeeded_and_failures_back_off() {
     assert_eq!(site.due(), ["Backup db.1", "Backup cluster"]);
     assert_eq!(site.faults(), []);
     site.wait(3 * HOUR + 1);
-    assert_eq!(site.faults(), [BackupFault::Late]);
+    assert_eq!(site.faults(), [Kind::BackupLate]);
     assert_eq!(site.world.problems(), ["backup", "backup:db"]);
 
     for pause in [30, 60, 120] {
         site.finish(0, Some("the disk is full"));
-        assert_eq!(site.faults(), [BackupFault::Failed]);
+        assert_eq!(site.faults(), [Kind::BackupFailed]);
         site.wait(pause - 5);
         assert_eq!(site.due(), [""; 0]);
         site.wait(5);
@@ -225,7 +225,7 @@ fn settings_that_protect_nothing_are_refused() {
     }
 
     site.order(BackupRequest::RemoveTarget("shelf".into()));
-    assert_eq!(site.faults(), [BackupFault::Failed]);
+    assert_eq!(site.faults(), [Kind::BackupFailed]);
 }
 
 #[test]
@@ -328,7 +328,7 @@ fn standbys_lie_in_other_zones_and_are_replaced_only_after_a_while() {
     assert!(site.world.problems().contains(&"standby:db".to_owned()));
     site.world.update(db, |spec| spec.backup.copies = 0);
     site.review();
-    assert!(!site.faults().contains(&BackupFault::Standby));
+    assert!(!site.faults().contains(&Kind::Standby));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use shoal_proto::task_state::TaskState;
 
 use super::{PHASES, Site, mounting, never_restart, node, prefer};
 use crate::data::mover::drain_outlook;
-use crate::report::health::DataTrouble;
+use crate::report::trouble::data;
 use crate::slot::drain::{awaited_volumes, progress};
 use crate::store::change::Change;
 use crate::testing::{Link, global, with_task};
@@ -154,7 +154,7 @@ fn only_the_first_of_the_removed_slots_holds_a_drain_that_it_cannot_follow() {
         let store = &site.world.store;
         assert_eq!(store.volumes_on(node(drained)).count(), 1);
         assert_eq!(awaited_volumes(store, node(drained)).len(), awaited);
-        assert_eq!(DataTrouble::all(store).len(), awaited);
+        assert_eq!(data::all(store).len(), awaited);
     }
 }
 

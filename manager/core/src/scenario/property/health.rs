@@ -6,13 +6,13 @@ use proptest::prelude::*;
 use shoal_proto::object::Service;
 
 use super::{settings, steered_event, story};
-use crate::report::diagnosis::{Diagnosis, Kind, Severity};
-use crate::report::health::{Condition, ServiceHealth, TaskHealth};
+use crate::report::diagnosis::{Kind, Severity};
+use crate::report::health::{Condition, TaskHealth};
 use crate::testing::World;
 
 fn check(world: &World, service: &Arc<Service>) {
-    let rated = ServiceHealth::of(&world.store, service, world.now);
-    let diagnosis = Diagnosis::of(&world.store, service, world.now);
+    let rated = world.health(service.id);
+    let diagnosis = world.diagnosis(service.id);
     let troubles = Vec::from_iter(
         diagnosis
             .findings

@@ -53,7 +53,7 @@ fn is_warm(task: &Task, now: Timestamp) -> bool {
 impl Scaler {
     /// Continues the `former` scaler, or begins one. Returns `None` unless the service scales itself and is not stopped.
     pub(super) fn of(service: &Service, former: Option<Self>) -> Option<Self> {
-        let is_stopped = service.spec.mode == ServiceMode::Replicated { replicas: 0 };
+        let is_stopped = service.spec.mode.is_stopped();
         service.spec.autoscale.bounds.filter(|_| !is_stopped)?;
 
         let target = target_of(&service.spec);

@@ -45,7 +45,7 @@ pub(crate) fn for_update(
     let is_deployment = scales_itself(present)
         && (changes_tasks(present, asked) || shrinks_member)
         && replicas > 0
-        && present.mode != ServiceMode::Replicated { replicas: 0 };
+        && !present.mode.is_stopped();
     let spec = match is_deployment {
         true => keeping_replicas(asked, present),
         false => bounded(asked.clone(), Some(present)),

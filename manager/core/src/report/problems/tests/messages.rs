@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use shoal_proto::backup::Hidden;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::problem::ProblemRequest;
+use shoal_proto::problem::{Kind, ProblemRequest};
 use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
 
 use super::*;
@@ -171,8 +171,10 @@ fn a_problem_that_gets_worse_is_told_again_and_one_that_changes_its_kind_leaves_
     let mut world = with_receiver(1);
     let mut observe = |kind, is_bad, looks| {
         let problem = Problem {
+            kind,
+            name: "web".to_owned(),
             is_bad,
-            ..risk(kind, "web", String::new(), "")
+            ..Problem::default()
         };
         for _ in 0..looks {
             let request = ProblemRequest::Observe(vec![problem.clone()]);

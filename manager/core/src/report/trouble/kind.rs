@@ -1,0 +1,218 @@
+//! The table of all kinds of trouble. Scripts rely on the names in the views, so a name never changes.
+//!
+//! The comment of a kind is its text in the manual; `SHOAL_BLESS=1` lets a test write the table there.
+
+use shoal_proto::problem;
+
+use crate::report::diagnosis::Kind as Why;
+use crate::report::doctor::Check;
+use crate::report::health::Condition as Health;
+use crate::report::health::Urgency::{self, Bad, Warn};
+use crate::report::metrics::Metric;
+
+/// The urgency of a kind, and its name in each view. A view with `None` does not name the kind.
+#[derive(Debug, Clone, Copy)]
+pub struct Row {
+    pub urgency: Urgency,
+    pub problem: problem::Kind,
+    /// The state of the service or node. Each state has the urgency with which it was released.
+    pub health: Option<Health>,
+    /// The finding of `service why`, which explains the troubles of tasks slot by slot instead.
+    pub why: Option<Why>,
+    pub doctor: Option<Check>,
+    /// The kind among the `Problems` of `node inspect`.
+    pub node: Option<&'static str>,
+    /// The metric besides `shoal_problem`.
+    pub metric: Option<Metric>,
+}
+
+macro_rules! kinds {
+    ($($(#[doc = $text:literal])+
+       $kind:ident = $urgency:ident, $problem:ident $(, $view:ident: $name:expr)+;)*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Kind {
+            $($(#[doc = $text])+ $kind,)*
+        }
+
+        impl Kind {
+            #[cfg(test)]
+            pub(super) const ALL: &[(Self, &str)] = &[$((Self::$kind, concat!($($text),+))),*];
+
+            pub const fn row(self) -> &'static Row {
+                match self {
+                    $(Self::$kind => &const {
+                        Row { $($view: Some($name),)+ ..Row::new($urgency, problem::Kind::$problem) }
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+impl Row {
+    const fn new(urgency: Urgency, problem: problem::Kind) -> Self {
+        Self {
+            urgency,
+            problem,
+            health: None,
+            why: None,
+            doctor: None,
+            node: None,
+            metric: None,
+        }
+    }
+}
+
+kinds! {
+    /// Tasks are missing, and one has failed, cannot start, or gets no replacement. A task that hangs counts after two
+    /// minutes; in a pull or before its first health check, after 15.
+    TasksMissing = Warn, Replicas, health: Health::Degraded, doctor: SERVICE_DEGRADED;
+    /// Tasks are missing, and none runs.
+    AllTasksMissing = Bad, Replicas, health: Health::Down, doctor: SERVICE_DOWN;
+    /// The tasks of a slot have crashed twice within five minutes. It is over when the slot has been quiet for as long
+    /// as the loop has lasted, at most five minutes, and 30 s more.
+    CrashLoop = Warn, CrashLoop, health: Health::Restarting, doctor: SERVICE_DEGRADED;
+    /// Tasks keep crashing, and some are missing now.
+    CrashLoopDegraded = Warn, CrashLoop, health: Health::Degraded, doctor: SERVICE_DEGRADED;
+    /// Tasks keep crashing, and none runs.
+    CrashLoopDown = Bad, CrashLoop, health: Health::Down, doctor: SERVICE_DOWN;
+
+    /// An update has failed, and is paused. The next change of the service ends each problem of an update.
+    UpdateFailed = Bad, Update, health: Health::UpdateFailed, why: Why::UpdatePaused, doctor: UPDATE_FAILED;
+    /// A failed update is being rolled back.
+    RollingBack = Warn, Update, health: Health::RollingBack, why: Why::RolledBack, doctor: UPDATE_UNDONE;
+    /// A failed update was rolled back.
+    RolledBack = Warn, Update, health: Health::RolledBack, why: Why::RolledBack, doctor: UPDATE_UNDONE;
+    /// A task of an update finds no node, or does not move on.
+    UpdateStuck = Warn, Update, health: Health::UpdateStuck, doctor: UPDATE_UNDONE;
+    /// An update is stuck, and no task runs.
+    UpdateStuckDown = Bad, Update, health: Health::UpdateStuck, doctor: UPDATE_FAILED;
+
+    /// A run of a [job](../applications/jobs.md) has failed or keeps failing, and none has completed since.
+    JobFailed = Bad, JobFailed, health: Health::Failed, why: Why::JobFailed, doctor: JOB_FAILED,
+        metric: Metric::JobFailed;
+    /// A run makes the schedule skip times.
+    JobSkipping = Bad, JobStuck, health: Health::Stuck, why: Why::JobStuck, doctor: JOB_FAILED;
+    /// The tasks of a run cannot start.
+    JobHindered = Bad, JobStuck, health: Health::Stuck, doctor: JOB_FAILED;
+
+    /// The cluster has no leader. Only a [heartbeat](../monitor/notifications.md#notice-a-dead-cluster) can tell you.
+    NoLeader = Bad, NoLeader, doctor: Check::own("no-leader");
+    /// A manager is missing, and one more would stop the cluster.
+    Majority = Warn, Majority, doctor: MAJORITY;
+    /// A manager has [another state](../operate/backup.md#managers-that-differ) than the leader.
+    Diverged = Bad, Diverged, health: Health::Diverged, doctor: Check::own("manager-diverged");
+    /// The other managers cannot reach a manager.
+    Unreachable = Bad, NodeLost, health: Health::Unreachable, doctor: NODE_DOWN;
+    /// A node is down, and is no drained worker.
+    NodeDown = Bad, NodeLost, health: Health::Down, doctor: NODE_DOWN;
+    /// A node is silent, but not down yet.
+    NodeSilent = Warn, NodeLost, health: Health::Impaired, node: "suspect";
+    /// The [disk](../operate/disk-space.md) of a node is too full for new tasks.
+    Disk = Warn, Disk, health: Health::Impaired, node: "disk", doctor: Check::own("disk-full").released_as(Bad);
+
+    /// A [path between nodes](../networks/node-networks.md#problems) is blocked.
+    PathBlocked = Warn, NodeFault, health: Health::Impaired, node: "blocked", doctor: NODE_FAULT;
+    /// A path loses large packets.
+    PathNarrow = Warn, NodeFault, health: Health::Impaired, node: "mtu", doctor: NODE_FAULT;
+    /// One end of a path uses IPv4, and the other IPv6.
+    PathFamily = Warn, NodeFault, health: Health::Impaired, node: "family", doctor: NODE_FAULT;
+    /// Another program holds a published port.
+    PortTaken = Warn, NodeFault, health: Health::Impaired, node: "port", why: Why::Port, doctor: NODE_FAULT;
+    /// A node cannot serve routes.
+    RoutesUnserved = Warn, NodeFault, health: Health::Impaired, node: "routes", doctor: NODE_FAULT;
+    /// A node is too old for a routing mesh with several subnets.
+    MeshUnserved = Warn, NodeFault, health: Health::Impaired, node: "mesh", doctor: NODE_FAULT;
+    /// A node is too old for the encrypted routing mesh, or reports the key of another node.
+    Encryption = Warn, NodeFault, health: Health::Impaired, node: "encryption", doctor: NODE_FAULT;
+    /// An overlay network uses 80 % of its addresses, and does not [grow](../networks/addresses.md).
+    NetworkFilling = Warn, Network, doctor: NETWORK_FULL;
+    /// Such a network has no free address.
+    NetworkFull = Bad, Network, doctor: NETWORK_FULL.released_as(Warn);
+
+    /// A task waits for a [volume](../applications/volumes.md) that is missing, ambiguous, or on a node that the task
+    /// cannot use.
+    DataAwaited = Bad, DataAwaited, health: Health::Degraded, why: Why::Volume, doctor: VOLUME_AWAITED;
+    /// A service runs without data that it has left on another node, until `volume use`, `volume forget` or
+    /// `volume rm` settles it.
+    DataLeft = Warn, DataLeft, health: Health::DataLeft, why: Why::DataLeft, doctor: VOLUME_LEFT;
+    /// The last move of a volume has failed, or a drain or a constraint needs a move that cannot begin.
+    MoveFailed = Warn, Move, health: Health::MoveFailed, why: Why::VolumeMove, doctor: VOLUME_MOVE;
+
+    /// A [backup](../operate/volume-backups.md) has failed, or old ones cannot be removed.
+    BackupFailed = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
+        metric: Metric::BackupProblems("failed");
+    /// A backup is three hours late.
+    BackupLate = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
+        metric: Metric::BackupProblems("late");
+    /// One node has both the data of a service and its backups.
+    BackupOnOwnNode = Warn, BackupNode, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_NODE,
+        metric: Metric::BackupProblems("own-node");
+    /// A [standby copy](../applications/standby-copies.md) has failed, is late, or has no node.
+    Standby = Warn, Standby, health: Health::Unprotected, why: Why::Backup, doctor: STANDBY_COPY,
+        metric: Metric::BackupProblems("standby");
+    /// A [restored cluster](../operate/volume-backups.md#bring-a-whole-site-back) waits for
+    /// `shoal swarm restore --confirm`.
+    Unconfirmed = Warn, Unconfirmed, health: Health::Unconfirmed, doctor: RESTORE_UNCONFIRMED,
+        metric: Metric::BackupProblems("unconfirmed");
+
+    /// A host needs a [certificate](../sites/https-certificates.md) from an authority whose terms nobody has agreed to.
+    Terms = Bad, Certificate, health: Health::NeedsCertificate, why: Why::Certificate, doctor: ROUTE_TERMS;
+    /// Such a host still has a valid certificate.
+    TermsForRenewal = Warn, Certificate, health: Health::NeedsCertificate, why: Why::Certificate,
+        doctor: ROUTE_TERMS.released_as(Bad);
+    /// The first order for a host has failed, or its certificate has expired.
+    NoCertificate = Bad, Certificate, health: Health::NeedsCertificate, why: Why::Certificate,
+        doctor: ROUTE_CERTIFICATE;
+    /// A renewal has failed.
+    NotRenewed = Warn, Certificate, health: Health::NeedsCertificate, why: Why::Certificate, doctor: ROUTE_RENEWAL;
+    /// An own certificate has expired, or is useless.
+    OwnCertificateInvalid = Bad, Certificate, health: Health::NeedsCertificate, why: Why::Certificate,
+        doctor: ROUTE_CERTIFICATE.restarting();
+    /// An own certificate is in the last fifth of its life, and ends within 30 days.
+    OwnCertificateEnding = Warn, Certificate, health: Health::NeedsCertificate, why: Why::Certificate,
+        doctor: ROUTE_RENEWAL.restarting();
+
+    /// Two deliveries in a row to a receiver have failed.
+    Receiver = Warn, Receiver, doctor: RECEIVER;
+}
+
+// The checks of the doctor. Several kinds may share one.
+macro_rules! checks {
+    ($($name:ident = $constructor:ident($id:literal $(, $flag:ident)?), $message:literal;)*) => {
+        $(const $name: Check = Check::$constructor($id, $message)$(.$flag())?;)*
+    };
+}
+
+checks! {
+    SERVICE_DOWN = of_problem("service-down"), "a service has no running task";
+    SERVICE_DEGRADED = of_problem("service-degraded"), "a service lacks tasks, or they keep crashing";
+    UPDATE_FAILED = of_problem("update-failed"), "an update has failed, and was not taken back";
+    UPDATE_UNDONE = of_problem("update-undone"), "a service does not run its last update";
+    JOB_FAILED = of_problem("job-failed"), "a job fails, or is stuck";
+    MAJORITY = of_problem("majority-at-risk"),
+        "the loss of one more manager stops the cluster: bring the missing ones back";
+    NODE_DOWN = of_problem("node-down"), "a node is down, or the other managers cannot reach it";
+    NODE_FAULT = of_problem("node-fault"), "a node cannot serve a port, a route or a network";
+    NETWORK_FULL = of_problem("network-full"),
+        "an overlay network has used 80 % of its addresses, and does not grow by itself";
+    RECEIVER = of_problem("receiver"), "messages about problems do not arrive";
+
+    VOLUME_AWAITED = of_each("volume-awaited"), "a task waits for its volume";
+    VOLUME_LEFT = of_each("volume-left", restarting),
+        "a service has left data behind: return to it, or give it up with `shoal volume forget`";
+    VOLUME_MOVE = of_each("volume-move", restarting),
+        "a volume could not move: remove the cause, and move it again";
+    BACKUP_FAILED = of_each("backup-failed"), "a backup has failed or is late";
+    BACKUP_NODE = of_each("backup-node", restarting),
+        "the loss of one node would lose both a volume and its backups";
+    STANDBY_COPY = of_each("standby-copy"), "a standby copy has failed, is late, or has no node";
+    RESTORE_UNCONFIRMED = of_each("restore-unconfirmed"),
+        "the cluster was restored from a target, and waits to be told that this is no rehearsal";
+    ROUTE_TERMS = of_each("route-terms"),
+        "a host gets no certificate until an admin agrees to the authority's terms";
+    ROUTE_CERTIFICATE = of_each("route-certificate"),
+        "a host has no valid certificate, so its clients fail: remove the cause first";
+    ROUTE_RENEWAL = of_each("route-renewal"),
+        "the certificate of a host is still valid, but was not renewed: remove the cause first";
+}
