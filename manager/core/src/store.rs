@@ -33,6 +33,7 @@ pub mod old;
 pub mod plan;
 mod problems;
 mod relation;
+mod restless;
 mod routes;
 mod snapshot;
 mod stacks;
@@ -56,6 +57,7 @@ use shoal_proto::spec::Protocol;
 
 pub use apply::Applied;
 pub use backups::no_target;
+pub(crate) use counts::start_deadline;
 pub use index::NodeUsage;
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;

@@ -307,7 +307,12 @@ impl Store {
             self.track_home(before.as_deref(), &mut after);
         }
         self.index.task_changed(before.as_deref(), Some(&after))?;
-        self.replace(before.map(Object::Task), after.into());
+        let after = Arc::new(after);
+        self.replace(before.clone().map(Object::Task), Arc::clone(&after).into());
+        self.review_slot(&after);
+        if let Some(moved) = before.filter(|old| old.slot() != after.slot()) {
+            self.review_slot(&moved);
+        }
         Ok(true)
     }
 
@@ -550,9 +555,10 @@ impl Store {
             return Ok(false);
         };
         self.index.changed(Some(&before), None)?;
-        match key {
-            ObjectKey::Node(id) => self.release_volumes(now, id),
-            ObjectKey::Service(id) => self.forget_homes(id),
+        match &before {
+            Object::Node(node) => self.release_volumes(now, node.id),
+            Object::Service(service) => self.forget_homes(service.id),
+            Object::Task(task) => self.review_slot(task),
             _ => {}
         }
         self.record(Some(before), None);

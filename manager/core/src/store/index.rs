@@ -17,6 +17,7 @@ use super::address::AddressSpace;
 use super::counts::Counts;
 use super::kinds::Kind;
 use super::relation::Relation;
+use super::restless::Restless;
 use super::routes::RouteIndex;
 use super::tunnels::TunnelEnds;
 use crate::store::change::{ApplyError, Object};
@@ -41,6 +42,7 @@ pub(crate) struct Index {
     pub(super) unassigned: OrdSet<(ServiceId, u64, TaskId)>,
     pub(super) managers: OrdSet<NodeId>,
     pub(super) counts: Counts,
+    pub(super) restless: Restless,
     pub(super) usage: OrdMap<NodeId, Arc<NodeUsage>>,
     pub(super) placement: OrdMap<(ServiceId, NodeId), PlacementCount>,
     pub(super) network_tasks: Relation<NetworkId, TaskId>,

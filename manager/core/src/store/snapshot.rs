@@ -507,7 +507,10 @@ impl Store {
 
         self.index.changed(None, Some(&object))?;
         self.track(None, Some(&object));
-        self.insert(object);
+        self.insert(object.clone());
+        if let Object::Task(task) = &object {
+            self.review_slot(task);
+        }
         Ok(())
     }
 }
