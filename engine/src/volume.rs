@@ -74,8 +74,9 @@ pub(crate) use plugin_volume::Lease;
 use plugins::Plugins;
 pub(crate) use record::AccessGuard;
 use record::{Known, Record};
+pub use shoal_proto::volume::Description;
 pub use spare::{Role, Spare};
-pub use transfer::{Description, Incoming, Outgoing, Progress};
+pub use transfer::{Incoming, Outgoing, Progress};
 pub use usage::CopyUsage;
 
 /// Name of the built-in driver.

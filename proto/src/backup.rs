@@ -1,5 +1,7 @@
 //! Backups and standby copies of volumes: their settings, their targets, and the record of their runs.
 
+pub mod order;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;

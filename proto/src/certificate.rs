@@ -1,6 +1,7 @@
 //! The certificates of routed hosts, and the keys with which the cluster gets them.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +89,15 @@ pub struct Issued {
     pub renew_at: Timestamp,
     /// Time at which the authority is asked again when to renew (RFC 9773); zero if it does not tell.
     pub ask_at: Timestamp,
+}
+
+/// The time in which the authority wants a certificate to be renewed (RFC 9773).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Window {
+    pub start: Timestamp,
+    pub end: Timestamp,
+    /// The wait before the next question.
+    pub pause: Duration,
 }
 
 /// An order that has not ended. A new leader continues it.

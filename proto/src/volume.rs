@@ -4,6 +4,7 @@
 //! Both directions carry whole states, so a lost message, a new leader or a restarted daemon needs no special handling.
 //! Sizes, lists of files and progress are not here, because they stay out of raft.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::id::{NodeId, VolumeId};
 use crate::spec::RegistryAuth;
 use crate::time::Timestamp;
+
+/// The part of a volume's record that moves with the data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    pub created: Timestamp,
+    pub labels: Option<BTreeMap<String, String>>,
+}
 
 /// Identifies the data of a copy. A node stores the mark beside the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

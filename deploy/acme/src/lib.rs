@@ -17,5 +17,5 @@ mod transport;
 pub use self::error::{Error, Loss, RetryAfter};
 pub use self::inspect::{Facts, Flaw, inspect, missing_issuer};
 pub use self::self_check::self_check;
-pub use self::session::{Session, Window, register};
+pub use self::session::{Session, register};
 pub use self::transport::Server;

@@ -12,7 +12,7 @@ use instant_acme::{
     Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName};
-use shoal_proto::certificate::{Account, KeyPair, Order, Private};
+use shoal_proto::certificate::{Account, KeyPair, Order, Private, Window};
 use shoal_proto::time::Timestamp;
 
 use crate::error::{Error, Loss};
@@ -23,15 +23,6 @@ use crate::transport::Server;
 const POLLING: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
     .timeout(Duration::from_secs(120));
-
-/// The time in which the authority wants a certificate to be renewed (RFC 9773).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
-    pub start: Timestamp,
-    pub end: Timestamp,
-    /// The wait before the next question.
-    pub pause: Duration,
-}
 
 /// Creates an account, and agrees to the terms. `email` may be empty, and `external` is `KEY-ID:HMAC-KEY`.
 pub async fn register(

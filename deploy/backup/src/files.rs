@@ -10,6 +10,7 @@ use shoal_copier::{Reserve, require_room};
 use shoal_engine::container::OutputKind;
 use shoal_engine::image::digest::Hasher;
 use shoal_engine::model::{ExecCreate, ExecStart};
+use shoal_proto::backup::order::WriteState;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::extension::HIDDEN;
 use shoal_proto::extension::backups::BACKUP_COMMAND;
@@ -19,7 +20,6 @@ use shoal_proto::volume::NeededImage;
 use tokio::io::AsyncWriteExt;
 
 use crate::job::{Job, blocking, copy_failure};
-use crate::order::WriteState;
 use crate::restic::Tail;
 
 const DUMP_FILE: &str = "dump";

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::Path;
 
+use shoal_proto::backup::order::KeyFiles;
 use shoal_proto::error::{Failure, chain};
 use tokio::io::AsyncWriteExt;
-
-use crate::order::KeyFiles;
 
 const MARKER: &str = "shoal-marker";
 const FOLDERS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];

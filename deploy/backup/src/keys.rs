@@ -7,12 +7,12 @@
 
 use serde::Deserialize;
 use shoal_engine::image::digest::Hasher;
+use shoal_proto::backup::order::{Outcome, Repository};
 use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::folder::{is_key_id, make_folder};
 use crate::job::Job;
-use crate::order::{Outcome, Repository};
 use crate::repository::Restic;
 use crate::restic::{Call, NEW_PASSWORD, WRONG_PASSWORD};
 

@@ -16,7 +16,6 @@ mod folder;
 mod job;
 mod keys;
 mod offer;
-mod order;
 mod point;
 mod repository;
 mod restic;
@@ -27,7 +26,7 @@ mod worker;
 pub use files::{IMAGES_FOLDER, STATE_FILE, archive_of, digest_of};
 pub use job::{Membership, copy_failure};
 pub use offer::{Offer, Offered};
-pub use order::{
+pub use shoal_proto::backup::order::{
     Event, Item, KeyFiles, Order, Outcome, Peer, Point, Progress, Repository, Restore, Saved,
     Source, Ticket, WriteState,
 };

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use shoal_engine::volume::Spare;
+use shoal_proto::backup::order::{Item, Point, Ticket};
 use shoal_proto::id::NodeId;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Mark;
 use tokio_util::sync::CancellationToken;
-
-use crate::order::{Item, Point, Ticket};
 
 /// No order changes the copies while this value exists.
 pub struct Offer {

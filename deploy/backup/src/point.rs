@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use shoal_copier::{Control, Error, Mirrored, Pass, mirror};
 use shoal_engine::volume::{Outgoing, Spare};
+use shoal_proto::backup::order::Item;
 use shoal_proto::duration;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups::{BACKUP_COMMAND, BACKUP_PAUSE};
@@ -12,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::job::{Job, begin_change, blocking, copy_failure, for_each, system_time, target};
 use crate::offer::discard;
-use crate::order::Item;
 
 /// Largest number of passes before the freeze. A busy volume never becomes equal.
 const EARLY_PASSES: usize = 3;

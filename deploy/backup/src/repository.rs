@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
+use shoal_proto::backup::order::{Outcome, Repository, Saved};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
 use crate::job::Job;
-use crate::order::{Outcome, Repository, Saved};
 use crate::restic::{self, Call, DATA, Exit, LOCKED};
 
 /// Earlier versions fill holes, and have no exit codes for the cases that need a cure.

@@ -12,11 +12,11 @@ use shoal_engine::container::{
     AttachOptions, OutputKind, OutputStream, RemoveOptions, WaitCondition,
 };
 use shoal_engine::model::{CreateRequest, InternalFile, Mount};
+use shoal_proto::backup::order::Repository;
 use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::Failure;
 
 use crate::job::Job;
-use crate::order::Repository;
 
 /// The folder in the container that has a folder for each volume.
 pub(crate) const DATA: &str = "/data";

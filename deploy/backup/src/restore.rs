@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use shoal_copier::{Reserve, require_room};
 use shoal_engine::volume::{Role, Spare};
+use shoal_proto::backup::order::{Item, Point, Repository};
 use shoal_proto::error::Failure;
 
 use crate::job::{Job, begin_change, blocking, copy_failure, for_each};
 use crate::offer::discard;
-use crate::order::{Item, Point, Repository};
 use crate::repository::Restic;
 use crate::standby;
 

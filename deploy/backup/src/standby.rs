@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use shoal_copier::{Pass, mirror};
 use shoal_engine::volume::{Role, Spare};
+use shoal_proto::backup::order::{Item, Point};
 use shoal_proto::error::Failure;
 
 use crate::job::{Job, begin_change, copy_failure, for_each, system_time, target};
-use crate::order::{Item, Point};
 
 /// Updates the standby copies, and returns the bytes that have crossed the network.
 ///

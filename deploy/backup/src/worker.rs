@@ -10,6 +10,9 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use shoal_engine::Engine;
 use shoal_engine::volume::Role;
+use shoal_proto::backup::order::{
+    Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket,
+};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::time::Timestamp;
@@ -21,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use crate::folder::{exchange_keys, mark};
 use crate::job::{Job, Membership, begin_change, for_each};
 use crate::offer::{Offer, Offered, discard};
-use crate::order::{Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket};
 use crate::repository::Restic;
 use crate::{files, keys, point, restic, restore, standby};
 

@@ -4,26 +4,17 @@
 //! A move back does not begin with the retired copy. The copier patches in place, so the loss of the source during
 //! that move would leave no whole copy at all.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::Failure;
-use shoal_proto::time::Timestamp;
-use shoal_proto::volume::Mark;
+use shoal_proto::volume::{Description, Mark};
 
 use super::copies::Copies;
 use super::hidden::{Hidden, Kind};
 use super::{AccessGuard, COPIER, Known, Record, VolumeStore, failed, name};
-
-/// The part of a volume's record that moves with the data.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Description {
-    pub(super) created: Timestamp,
-    pub(super) labels: Option<BTreeMap<String, String>>,
-}
 
 /// Progress of one pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::backup::Hidden;
+pub use shoal_proto::backup::order::BackupEvent;
 
 /// The answer to `/swarm/restore?check=1`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -103,25 +104,6 @@ pub struct Backup {
     pub slot: String,
     pub volumes: Vec<String>,
     pub size_bytes: u64,
-}
-
-/// One line in the answer to a long request about backups.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct BackupEvent {
-    /// The subject of the step or message.
-    pub name: String,
-    /// Empty unless the event tells progress.
-    pub step: String,
-    pub done_bytes: u64,
-    /// 0 if it is unknown.
-    pub total_bytes: u64,
-    /// A result; empty if the event has none.
-    pub message: String,
-    /// Empty unless a part of the work has failed.
-    pub error: String,
-    /// Marks the last event. An answer without it was cut off.
-    pub is_end: bool,
 }
 
 /// The standby copy that a promotion would take.

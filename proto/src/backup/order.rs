@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shoal_engine::volume::Description;
-use shoal_proto::backup::{Hidden, Location};
-use shoal_proto::error::Failure;
-use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::time::Timestamp;
-use shoal_proto::volume::{Mark, NeededImage};
+
+use crate::backup::{Hidden, Location};
+use crate::error::Failure;
+use crate::id::{NodeId, TaskId};
+use crate::time::Timestamp;
+use crate::volume::{Description, Mark, NeededImage};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Order {
@@ -228,4 +228,23 @@ pub struct Saved {
 #[serde(default)]
 pub struct SavedSummary {
     pub total_bytes_processed: u64,
+}
+
+/// One line in the answer to a long request about backups.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupEvent {
+    /// The subject of the step or message.
+    pub name: String,
+    /// Empty unless the event tells progress.
+    pub step: String,
+    pub done_bytes: u64,
+    /// 0 if it is unknown.
+    pub total_bytes: u64,
+    /// A result; empty if the event has none.
+    pub message: String,
+    /// Empty unless a part of the work has failed.
+    pub error: String,
+    /// Marks the last event. An answer without it was cut off.
+    pub is_end: bool,
 }
