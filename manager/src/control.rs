@@ -136,14 +136,16 @@ impl Inner {
         &self,
         request: impl Into<Arc<ControlRequest>>,
     ) -> impl Future<Output = Result<ControlResponse, Failure>> {
-        self.control_as(String::new(), request.into())
+        self.control_as(String::new(), request.into(), None)
     }
 
-    /// Executes a request, on this manager or on the current leader.
+    /// Executes a request, on this manager or on the current leader. With a `term`, it is executed only while this
+    /// manager leads in that term.
     pub(crate) async fn control_as(
         &self,
         author: String,
         request: Arc<ControlRequest>,
+        term: Option<u64>,
     ) -> Result<ControlResponse, Failure> {
         let mut id = [0; 16];
         self.options.entropy.fill(&mut id);
@@ -157,8 +159,8 @@ impl Inner {
         let mut is_unsure = false;
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let tried = if self.raft.leading().is_some() {
-                self.control_here(&forwarded).await
+            let tried = if term.is_some() || self.raft.leading().is_some() {
+                self.control_here(&forwarded, term).await
             } else {
                 let body = encoded.get_or_insert_with(|| bytes_of(&forwarded)).clone();
                 self.while_same_leader(self.control_there(body))
@@ -211,7 +213,7 @@ impl Inner {
             return Answer::NotLeader(NOT_LEADER.to_owned());
         }
 
-        match self.control_here(&forwarded).await {
+        match self.control_here(&forwarded, None).await {
             Try::Done(result) => Answer::Final {
                 result,
                 index: self.raft.cell().load().index(),
@@ -262,13 +264,15 @@ impl Inner {
         self.nodes_of(&members)
     }
 
-    async fn control_here(&self, forwarded: &Forwarded) -> Try {
+    async fn control_here(&self, forwarded: &Forwarded, only_term: Option<u64>) -> Try {
         let id = u128::from_be_bytes(forwarded.id);
         let mut refusal = None;
-        let mut confirmed = false;
+        // A duty tells no client that nothing was to be done, and an idle cluster should send nothing for it.
+        let mut confirmed = only_term.is_some();
         let reachable = self.reachable_for(&forwarded.request).await;
         for _ in 0..CONFLICTS {
-            let Some(term) = self.raft.leading() else {
+            let leading = self.raft.leading();
+            let Some(term) = leading.filter(|_| only_term.is_none() || only_term == leading) else {
                 return Try::Again("the leader changed".to_owned());
             };
             let state = self.raft.cell().load();

@@ -55,6 +55,8 @@ pub struct JoinInfo {
 #[derive(Clone)]
 pub struct ManagerHandle {
     pub(crate) inner: Arc<Inner>,
+    /// The only term in which a handle of the leader's duties writes; `None` if it forwards to any leader.
+    pub(crate) term: Option<u64>,
 }
 
 impl std::fmt::Debug for ManagerHandle {
@@ -83,7 +85,7 @@ impl ManagerHandle {
     /// Executes a request, on this manager or on the current leader. Fails if the request is
     /// refused, or if there is no leader for some seconds.
     pub async fn control(&self, request: ControlRequest) -> Result<ControlResponse, Failure> {
-        self.inner.control(request).await
+        self.control_as(String::new(), request).await
     }
 
     /// Executes a request as [`Self::control`] does, and names `author` in the revisions that it makes.
@@ -92,7 +94,21 @@ impl ManagerHandle {
         author: String,
         request: ControlRequest,
     ) -> Result<ControlResponse, Failure> {
-        self.inner.control_as(author, Arc::new(request)).await
+        self.inner
+            .control_as(author, Arc::new(request), self.term)
+            .await
+    }
+
+    /// Fails unless a majority confirms that this manager still leads in the term of this handle.
+    pub(crate) async fn confirm_term(&self) -> Result<(), Failure> {
+        self.inner
+            .read_index()
+            .await
+            .map_err(|reason| no_leader(&reason))?;
+        match self.inner.raft.leading() == self.term {
+            true => Ok(()),
+            false => Err(no_leader("the leader changed")),
+        }
     }
 
     /// Follows the changes of the store after `from_version`. If the change log does not reach back

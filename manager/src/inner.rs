@@ -35,6 +35,7 @@ use crate::ca::service::removed;
 use crate::confirm::Confirmations;
 use crate::copies::Copies;
 use crate::dispatcher::Dispatcher;
+use crate::duty::Outside;
 use crate::level::RewriteFiles;
 use crate::logins::FindLogin;
 use crate::peers::{Lane, PeerClient, Peers};
@@ -70,6 +71,8 @@ pub struct ManagerOptions {
     /// Knows the images of the node.
     pub tags: Option<Arc<dyn LocalTags>>,
     pub advisories: Option<Arc<dyn MatchSoftware>>,
+    /// `None` if the leader has no duties.
+    pub outside: Option<Arc<dyn Outside>>,
     /// Highest level that this manager supports, and the level of a cluster that it creates. Tests
     /// change it to imitate other releases.
     pub level: u32,
@@ -111,6 +114,7 @@ impl ManagerOptions {
             logins: None,
             advisories: None,
             tags: None,
+            outside: None,
             level: LEVEL,
             rewrite_files: |_| Ok(()),
             release_memory: || (),

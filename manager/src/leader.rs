@@ -1,5 +1,5 @@
-//! The loops that run only on the leader: planning, membership, and monitoring of nodes whose
-//! manager failed.
+//! The loops that run only on the leader: planning, membership, monitoring of nodes whose manager
+//! failed, and the [duties](crate::duty).
 //!
 //! ## Design notes
 //! The loops start when this manager is the leader and has applied all entries of earlier leaders,
@@ -24,11 +24,12 @@ use tokio::time::Instant;
 
 use crate::ca::rotation;
 use crate::dispatcher::orphans;
+use crate::handle::ManagerHandle;
 use crate::inner::Inner;
-use crate::lost_nodes;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 use crate::work_thread::WorkThread;
+use crate::{duty, lost_nodes};
 
 /// Shortest pause after a pass. All changes during the pause are planned together.
 const GAP: Duration = Duration::from_millis(2);
@@ -96,6 +97,11 @@ impl Inner {
             loops.spawn(Arc::clone(&self).run_levels(term));
             loops.spawn(rotation::run(Arc::clone(&self), term));
             loops.spawn(lost_nodes::run(Arc::clone(&self)));
+            let manager = ManagerHandle {
+                inner: Arc::clone(&self),
+                term: Some(term),
+            };
+            duty::start(&mut loops, &manager);
             let mut ended = self.raft.views();
             let panic = tokio::select! {
                 () = self.stop.cancelled() => return,

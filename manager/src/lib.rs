@@ -6,8 +6,8 @@
 //!
 //! The parts of one manager share [`inner::Inner`]: the raft node ([`raft::node`]), the service for
 //! other managers ([`peer_service`]), requests ([`control`]), the CA ([`ca`]), sessions with agents
-//! ([`dispatcher`]), and the loops of the leader ([`leader`], [`membership`]). Agents do not import
-//! this crate; they connect to the cluster port.
+//! ([`dispatcher`]), and the loops of the leader ([`leader`], [`membership`]) with its [`duty`]s.
+//! Agents do not import this crate; they connect to the cluster port.
 
 mod advisories;
 mod agreement;
@@ -20,6 +20,7 @@ mod control;
 mod copies;
 mod dispatcher;
 mod docker_swarm;
+pub mod duty;
 mod handle;
 mod incidents;
 mod inner;

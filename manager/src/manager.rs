@@ -267,7 +267,7 @@ impl Manager {
         let inner = Arc::new(Inner::new(options, raft, peers));
         let tasks = spawn_all(&inner, listener);
         Ok(Self {
-            handle: ManagerHandle { inner },
+            handle: ManagerHandle { inner, term: None },
             tasks,
             listen_addr,
         })

@@ -1,101 +1,19 @@
-//! The leader's loop for the certificates of routes, and the state of own certificates.
-//!
-//! [`shoal_manager_core::network::certificates`] decides what is due, and [`shoal_acme`] knows the steps. A job may be dropped
-//! at any point, as when its leader dies: the next one goes on from the store.
+//! The state of own certificates, which the manager's core cannot read.
 
-mod order;
-mod work;
-
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::select_all;
 use shoal_acme::inspect;
-use shoal_manager::ManagerHandle;
-use shoal_manager_core::network::certificates::{self, Job, State, Status, due};
+use shoal_manager_core::network::certificates::{self, State, Status};
 use shoal_manager_core::network::routes::presented;
 use shoal_manager_core::store::Store;
-use shoal_node::control::NodeControl;
 use shoal_proto::time::Timestamp;
-use tokio_util::task::AbortOnDropHandle;
 
-use self::work::Work;
-
-const PERIOD: Duration = Duration::from_secs(1);
 /// The longest time before its end from which an own certificate is reported.
 const LONGEST_NOTICE: Duration = Duration::from_hours(30 * 24);
 
-struct Running {
-    job: Job,
-    task: AbortOnDropHandle<()>,
-}
-
-/// Runs until the caller drops the future.
-pub async fn run(node: Arc<dyn NodeControl>) {
-    let mut running = Vec::new();
-    loop {
-        let Some(manager) = node.manager().filter(ManagerHandle::is_leader) else {
-            running.clear();
-            tokio::time::sleep(PERIOD).await;
-            continue;
-        };
-
-        let had_routes = manager.local().has_routes();
-        turn(&manager, &mut running).await;
-        tokio::select! {
-            () = tokio::time::sleep(PERIOD) => {}
-            () = finish_one(&mut running) => {}
-            () = first_route(&manager), if !had_routes => {}
-        }
-    }
-}
-
-/// Requests between nodes wait for the hop key, so the first route must not wait for the period.
-async fn first_route(manager: &ManagerHandle) {
-    let mut changes = manager.changes();
-    while !manager.local().has_routes() {
-        if changes.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-    }
-}
-
-async fn finish_one(running: &mut Vec<Running>) {
-    if running.is_empty() {
-        return std::future::pending().await;
-    }
-
-    let (result, index, _) = select_all(running.iter_mut().map(|one| &mut one.task)).await;
-    let Running { job, .. } = running.swap_remove(index);
-    if let Err(error) = result {
-        tracing::error!(?job, %error, "a job for certificates has crashed");
-        tokio::time::sleep(PERIOD).await;
-    }
-}
-
-async fn turn(manager: &ManagerHandle, running: &mut Vec<Running>) {
-    let store = manager.local();
-    running.retain(|one| one.job.is_wanted(&store));
-    let jobs = Vec::from_iter(running.iter().map(|one| one.job.clone()));
-    if due(&store, manager.now(), &jobs).is_empty() {
-        return;
-    }
-
-    // A deposed leader must begin nothing.
-    let Ok(store) = manager.read().await else {
-        return;
-    };
-    if !manager.is_leader() {
-        return;
-    }
-    for job in due(&store, manager.now(), &jobs) {
-        let work = Work {
-            manager: manager.clone(),
-            store: store.clone(),
-        };
-        let task = AbortOnDropHandle::new(tokio::spawn(work.run(job.clone())));
-        running.push(Running { job, task });
-    }
+pub(crate) fn of_all_hosts(store: &Store, now: Timestamp) -> Vec<(String, Status)> {
+    let of_host = |host: &str| Some((host.to_owned(), status(store, host, now)?));
+    store.routed_hosts().filter_map(of_host).collect()
 }
 
 /// Returns the result of [`certificates::status`], with the expiry of an own certificate filled in. Such a one has a

@@ -15,6 +15,7 @@ use shoal_manager::ManagerOptions;
 use shoal_node::address::{self, Interfaces};
 use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_operations::advisories::AdvisoryStore;
+use shoal_operations::outside::RealOutside;
 use shoal_proto::error::Failure;
 
 #[derive(Debug)]
@@ -44,6 +45,10 @@ impl Machine for RealMachine {
     fn configure_manager(&self, options: &mut ManagerOptions) {
         options.logins = Some(Arc::new(HelperLogins(self.engine.registry().clone())));
         options.advisories = Some(self.advisories.matcher());
+        options.outside = Some(Arc::new(RealOutside {
+            engine: self.engine.clone(),
+            worker: Arc::clone(&self.servers.backups),
+        }));
         options.release_memory = shoal_engine_sys::memory::release_heap;
         options.tags = Some(Arc::new(EngineTags(self.engine.clone())));
     }

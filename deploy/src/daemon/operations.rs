@@ -11,10 +11,10 @@ use shoal_operations::admission::Admission;
 use shoal_operations::advisories::{Advisories, AdvisoryStore};
 use shoal_operations::audit::AuditLog;
 use shoal_operations::backups::Backups;
+use shoal_operations::events;
 use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
 use shoal_operations::tags::Answers;
-use shoal_operations::{certificates, decisions, events, problems};
 use tokio_util::sync::CancellationToken;
 
 /// The caller runs the writer of the audit log, which has to outlast the last request.
@@ -60,16 +60,11 @@ pub(super) fn start(
 
     for work in [
         worker.run().boxed(),
-        Arc::clone(&parts.backups).keep_schedules().boxed(),
-        certificates::run(Arc::clone(&node)).boxed(),
         Arc::clone(&parts.advisories).run().boxed(),
         Arc::clone(&parts.exposure).run(Arc::clone(&node)).boxed(),
         Arc::clone(&parts.usage)
             .run(engine.clone(), Arc::clone(&parts.requests))
             .boxed(),
-        decisions::run(Arc::clone(&node)).boxed(),
-        problems::run(Arc::clone(&node)).boxed(),
-        problems::delivery::run(engine.clone(), Arc::clone(&node)).boxed(),
         events::run(engine.clone(), node, Arc::clone(&parts.membership_changed)).boxed(),
     ] {
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(work));

@@ -17,6 +17,7 @@ mod autolock;
 mod certificates;
 mod disk;
 mod distance;
+mod duties;
 mod failover;
 mod harness;
 mod images;

@@ -1,21 +1,16 @@
-//! The backups in the targets. Restic's tags say whose they are, so the store needs no list of them.
+//! Lists the backups in the targets.
 
 use futures::future::try_join_all;
 use shoal_api_types::Backup;
-use shoal_backup::{Item, Order, Saved};
 use shoal_manager::ManagerHandle;
+use shoal_manager::duty::backups::{Reporter, snapshots, target_in};
 use shoal_manager_core::data::backups::retention::Snapshot;
-use shoal_manager_core::data::backups::{Data, Subject};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::Target;
 use shoal_proto::error::Failure;
-use shoal_proto::time::Timestamp;
 
 use super::Backups;
-use super::call::{Nodes, Reporter, repository, target_in};
 use crate::rights::Caller;
-use crate::rights::confinement::is_confined;
-use crate::rights::ownership::{deploys, stack_of};
+use crate::rights::ownership::deploys;
 
 /// Empty texts select all.
 #[derive(Debug, Default)]
@@ -23,85 +18,6 @@ pub struct Selection {
     pub target: String,
     /// A service or a volume.
     pub name: String,
-}
-
-pub(super) fn tags(
-    store: &Store,
-    subject: &Subject,
-    items: &[Item],
-    is_complete: bool,
-) -> Vec<String> {
-    let cluster = store
-        .cluster()
-        .map(|cluster| cluster.id)
-        .unwrap_or_default();
-    let mut tags = vec![
-        format!("cluster={cluster}"),
-        format!("part={}", subject.part),
-    ];
-    tags.extend((!is_complete).then(|| "lacks=images".to_owned()));
-    if let Some(service) = &subject.service {
-        tags.push(format!("service={}", service.spec.name));
-        // Restic parts a tag at each comma.
-        let stack = stack_of(&service.spec.labels).filter(|stack| !stack.contains(','));
-        tags.extend(stack.map(|stack| format!("stack={stack}")));
-        if let Data::Output(task) = &subject.data {
-            let is_confined = stack.is_some_and(|stack| is_confined(store, stack, task));
-            tags.push(format!("confined={is_confined}"));
-        }
-    }
-    tags.extend(
-        items
-            .iter()
-            .map(|item| format!("volume={}={}", item.name, item.mark.id)),
-    );
-    tags
-}
-
-/// Returns the name of the folder with the output of a command.
-pub(super) fn output_name(service: &str, part: &str) -> String {
-    format!("{service}.{part}.dump")
-}
-
-/// Returns `None` for a snapshot that Shoal has not made.
-pub(super) fn snapshot(saved: &Saved) -> Option<Snapshot> {
-    let mut snapshot = Snapshot {
-        id: saved.id.clone(),
-        at: Timestamp::parse(&saved.time).ok()?,
-        bytes: saved.summary.total_bytes_processed,
-        ..Snapshot::default()
-    };
-    for (key, value) in saved.tags.iter().filter_map(|tag| tag.split_once('=')) {
-        match key {
-            "cluster" => value.clone_into(&mut snapshot.cluster),
-            "service" => value.clone_into(&mut snapshot.service),
-            "part" => value.clone_into(&mut snapshot.part),
-            "stack" => value.clone_into(&mut snapshot.stack),
-            "confined" => snapshot.is_confined = Some(value == "true"),
-            "lacks" => snapshot.is_incomplete = true,
-            "volume" => {
-                let (name, id) = value.split_once('=')?;
-                snapshot.volumes.insert(name.to_owned(), id.parse().ok()?);
-            }
-            _ => {}
-        }
-    }
-    // The id becomes an argument of restic.
-    let is_id = !snapshot.id.is_empty() && snapshot.id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (is_id && !snapshot.cluster.is_empty()).then_some(snapshot)
-}
-
-pub(super) async fn snapshots(
-    nodes: &Nodes,
-    target: &Target,
-    reporter: &Reporter,
-) -> Result<Vec<Snapshot>, Failure> {
-    let order = Order::List(repository(target));
-    let listed = nodes
-        .order(nodes.runner(target, None), order, reporter)
-        .await
-        .result?;
-    Ok(listed.snapshots.iter().filter_map(snapshot).collect())
 }
 
 /// A stack of the same name in another cluster is not the deployer's.
@@ -117,13 +33,6 @@ pub(super) fn is_visible(caller: &Caller, store: &Store, snapshot: &Snapshot) ->
 }
 
 impl Backups {
-    pub(super) fn nodes(&self, manager: &ManagerHandle) -> Nodes {
-        Nodes {
-            manager: manager.clone(),
-            worker: std::sync::Arc::clone(&self.worker),
-        }
-    }
-
     /// Returns the backups that the caller may see, the oldest first.
     pub async fn list(
         &self,

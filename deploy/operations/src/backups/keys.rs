@@ -3,11 +3,10 @@
 use std::path::Path;
 
 use shoal_backup::{KeyFiles, Order, Outcome, Repository};
+use shoal_manager::duty::backups::{Nodes, Reporter, repository};
 use shoal_proto::backup::{Hidden, Location, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-
-use super::call::{Nodes, Reporter, repository};
 
 /// The keys of one target.
 pub(super) struct Keys<'a> {

@@ -11,8 +11,11 @@
 //! 4. The keys of the former passwords are removed, and the store forgets these.
 
 use shoal_api_types::NewBackupPassword;
-use shoal_backup::{Order, Restore};
+use shoal_backup::{Order, Restore, Worker};
 use shoal_manager::ManagerHandle;
+use shoal_manager::duty::backups::{
+    Nodes, Reporter, STATE, perform, pseudo_item, repository, snapshots, target_in,
+};
 use shoal_manager_core::data::backups::{Data, Subject, check_confirmed};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::{BackupRequest, Hidden, PasswordStep, Target};
@@ -21,10 +24,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::text::is_pem_header;
 
 use super::Backups;
-use super::call::{Nodes, Reporter, repository, target_in};
-use super::catalog::snapshots;
 use super::keys::Keys;
-use super::run::{STATE, perform, pseudo_item};
 use super::site::unseal;
 
 const SHORTEST_PASSWORD: usize = 12;
@@ -80,7 +80,7 @@ impl Backups {
             scratch: &self.admission.engine.options().exec_root,
             reporter,
         };
-        let changed = Box::pin(change(&keys, name, password)).await;
+        let changed = Box::pin(change(&keys, &self.worker, name, password)).await;
         changed.map_err(|failure| Failure {
             message: format!(
                 "the change of the password has not ended; keep both passwords, and repeat the command: {failure}"
@@ -119,23 +119,26 @@ fn check_change(store: &Store, target: &Target, password: &Hidden) -> Result<(),
     }
 }
 
-async fn change(keys: &Keys<'_>, name: &str, password: &Hidden) -> Result<(), Failure> {
+async fn change(
+    keys: &Keys<'_>,
+    worker: &Worker,
+    name: &str,
+    password: &Hidden,
+) -> Result<(), Failure> {
     let (nodes, reporter) = (keys.nodes, keys.reporter);
     let addition = |repository| Order::AddKey {
         repository,
         password: password.clone(),
     };
     keys.order(addition).await?;
-    nodes
-        .note_password(name, password, PasswordStep::Added)
-        .await?;
+    note_password(nodes, name, password, PasswordStep::Added).await?;
 
     let store = nodes.manager.read().await?;
     let is_state = |one: &Subject| one.target == name && matches!(one.data, Data::State);
     let state = Subject::all(&store).into_iter().find(is_state);
     if let Some(state) = state {
-        perform(nodes, &store, &state, reporter).await?;
-        verify(keys, name, password).await?;
+        perform(nodes, &store, &state, reporter).await??;
+        verify(keys, worker, name, password).await?;
     }
 
     let store = nodes.manager.read().await?;
@@ -157,16 +160,19 @@ async fn change(keys: &Keys<'_>, name: &str, password: &Hidden) -> Result<(), Fa
             let runner = nodes.runner(target, None);
             nodes.order(runner, removal, reporter).await.result?;
         }
-        nodes
-            .note_password(name, former, PasswordStep::Removed)
-            .await?;
+        note_password(nodes, name, former, PasswordStep::Removed).await?;
     }
     // Two changes at the same time can remove each other's keys.
     keys.find(password).await?.map(drop).ok_or_else(lost)
 }
 
 /// Reads the cluster's newest state back from the target, and opens it as a restore would.
-async fn verify(keys: &Keys<'_>, name: &str, password: &Hidden) -> Result<(), Failure> {
+async fn verify(
+    keys: &Keys<'_>,
+    worker: &Worker,
+    name: &str,
+    password: &Hidden,
+) -> Result<(), Failure> {
     let (nodes, target, reporter) = (keys.nodes, keys.target, keys.reporter);
     let cluster = nodes
         .manager
@@ -199,7 +205,7 @@ async fn verify(keys: &Keys<'_>, name: &str, password: &Hidden) -> Result<(), Fa
         offer = nodes.order(own, order, reporter).await;
     }
 
-    let offered = nodes.worker.offered(offer.point()?.ticket, None, mark)?;
+    let offered = worker.offered(offer.point()?.ticket, None, mark)?;
     let state = format!(
         "the newest state, {:.8} of {}",
         newest.id,
@@ -211,20 +217,18 @@ async fn verify(keys: &Keys<'_>, name: &str, password: &Hidden) -> Result<(), Fa
     Ok(())
 }
 
-impl Nodes {
-    pub(super) async fn note_password(
-        &self,
-        name: &str,
-        password: &Hidden,
-        step: PasswordStep,
-    ) -> Result<(), Failure> {
-        let request = BackupRequest::Password {
-            name: name.to_owned(),
-            password: password.clone(),
-            step,
-        };
-        self.request(request).await
-    }
+pub(super) async fn note_password(
+    nodes: &Nodes,
+    name: &str,
+    password: &Hidden,
+    step: PasswordStep,
+) -> Result<(), Failure> {
+    let request = BackupRequest::Password {
+        name: name.to_owned(),
+        password: password.clone(),
+        step,
+    };
+    nodes.request(request).await
 }
 
 #[cfg(test)]

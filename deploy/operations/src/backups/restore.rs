@@ -8,6 +8,9 @@ use shoal_api_types::Promotion;
 use shoal_backup::{Item, Order, Restore};
 use shoal_engine::volume::Description;
 use shoal_manager::ManagerHandle;
+use shoal_manager::duty::backups::{
+    Nodes, Reporter, output_name, repository, size, snapshots, target_in,
+};
 use shoal_manager_core::data::backups::restore::{check_destination, destination, newest};
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
@@ -19,9 +22,7 @@ use shoal_proto::object::Volume;
 use shoal_proto::time::Timestamp;
 
 use super::Backups;
-use super::call::{Nodes, Reporter, repository, target_in};
-use super::catalog::{is_visible, output_name, ready_targets, snapshots};
-use super::run::size;
+use super::catalog::{is_visible, ready_targets};
 use crate::rights::{Caller, check_output, check_volume};
 
 /// Time for the tasks to stop, and for the node to open the restored copies.

@@ -10,6 +10,7 @@ use shoal_backup::{
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
+use shoal_manager::duty::backups::{Nodes, Reporter, STATE, follow, pseudo_item, snapshot};
 use shoal_manager_core::data::backups::restore::awaited;
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
@@ -24,12 +25,11 @@ use shoal_proto::volume::NeededImage;
 use tokio_util::io::ReaderStream;
 
 use super::Backups;
-use super::call::{Nodes, Reporter, follow, start_here};
-use super::catalog::snapshot;
+use super::password::note_password;
 use super::restore::{Catalog, Wish};
-use super::run::{STATE, pseudo_item};
 use super::target::{location, or_default};
 use crate::admission::send_own;
+use crate::outside::start_here;
 use crate::rights::Caller;
 
 impl Backups {
@@ -88,9 +88,7 @@ impl Backups {
         let nodes = self.nodes(&manager);
         nodes.request(relocation).await?;
         // An older state has a password that no longer opens the repository, and would seal new states with it.
-        nodes
-            .note_password(&state.part, &access.password, PasswordStep::Added)
-            .await?;
+        note_password(&nodes, &state.part, &access.password, PasswordStep::Added).await?;
         reporter.tell(format!(
             "restored the state of {}, with {} services; {} volumes wait for their data",
             state.at.whole_seconds(),

@@ -8,6 +8,7 @@ use shoal_api_types::{BackupAccess, BackupTarget, NewBackupTarget};
 use shoal_backup::{Order, Repository};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
+use shoal_manager::duty::backups::{Nodes, Reporter, repository};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::{
     BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Retention, Target,
@@ -17,7 +18,6 @@ use shoal_proto::id::NodeId;
 use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 
 use super::Backups;
-use super::call::{Nodes, Reporter, repository};
 use super::keys::Keys;
 use super::password::{check_password, objection};
 

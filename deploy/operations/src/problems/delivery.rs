@@ -1,29 +1,18 @@
-//! The leader's loop that calls the receivers. Each has a task of its own, so a slow one delays no other.
+//! Calls a receiver over HTTP.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
 use reqwest::Url;
 use shoal_engine::Engine;
-use shoal_manager::ManagerHandle;
-use shoal_manager_core::report::problems::receivers::is_due;
 use shoal_manager_core::store::Store;
-use shoal_node::control::NodeControl;
-use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
+use shoal_proto::receiver::{Form, Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
-use tokio::time::sleep;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::request::Letter;
-use crate::admission::send_own;
 
-/// Slack takes one message in a second.
-const PERIOD: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LONGEST_URL: usize = 2048;
 
@@ -48,59 +37,6 @@ pub fn form_of(url: &str) -> Result<Form, Failure> {
         host if host.starts_with("ntfy.") => Form::Ntfy,
         _ => Form::Json,
     })
-}
-
-/// Runs until the caller drops the future.
-pub async fn run(engine: Engine, node: Arc<dyn NodeControl>) {
-    let mut running = BTreeMap::<String, AbortOnDropHandle<()>>::new();
-    loop {
-        sleep(PERIOD).await;
-        running.retain(|_, attempt| !attempt.is_finished());
-        let Some(leader) = node.manager().filter(ManagerHandle::is_leader) else {
-            continue;
-        };
-
-        let store = leader.local();
-        let due = |one: &&Arc<Receiver>| is_due(&store, one, leader.now());
-        for receiver in store.receivers().filter(due) {
-            let name = &receiver.name;
-            running.entry(name.clone()).or_insert_with(|| {
-                let attempt = attempt(engine.clone(), leader.clone(), name.clone());
-                AbortOnDropHandle::new(tokio::spawn(attempt))
-            });
-        }
-    }
-}
-
-async fn attempt(engine: Engine, manager: ManagerHandle, name: String) {
-    // A leader without its majority must send nothing, least of all a heartbeat.
-    let Ok(store) = manager.read().await else {
-        return;
-    };
-    let is_wanted =
-        |one: &&Arc<Receiver>| manager.is_leader() && is_due(&store, one, manager.now());
-    let Some(receiver) = store.receiver(&name).filter(is_wanted) else {
-        return;
-    };
-
-    let message = receiver.outbox.first().map(Arc::as_ref);
-    let result = call(&engine, &store, receiver, message, manager.now()).await;
-    match (&result, &receiver.outage) {
-        (Err(refusal), None) => tracing::warn!(name, refusal.reason, "cannot tell a receiver"),
-        (Ok(()), Some(_)) => tracing::info!(name, "a receiver answers again"),
-        _ => {}
-    }
-
-    // Without the stored result, the next attempt would follow at once, and repeat the message.
-    let report = ControlRequest::Receivers(ReceiverRequest::Report {
-        name,
-        added_at: receiver.meta.created_at,
-        message: message.map(|message| message.number),
-        result,
-    });
-    while send_own(&manager, report.clone()).await.is_err() && manager.is_leader() {
-        sleep(PERIOD).await;
-    }
 }
 
 /// Makes one request. Without a message, it is a heartbeat or a test.

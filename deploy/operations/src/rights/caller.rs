@@ -33,7 +33,7 @@ impl Caller {
             Self::Tcp => "tcp:anonymous".to_owned(),
             Self::Operator { common_name } => format!("cert:{common_name}"),
             Self::User(user) => user.spec.name.clone(),
-            Self::Manager => "node:manager".to_owned(),
+            Self::Manager => shoal_manager::duty::AUTHOR.to_owned(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Decides when backups and standby copies are due, where the copies lie, and which backups stay.
 //!
 //! ## Design notes
-//! `deploy/operations/src/backups.rs` carries these decisions out on the leader, and notes each result in the store.
+//! `manager/src/duty/backups.rs` carries these decisions out on the leader, and notes each result in the store.
 //! A run is due until such a note exists, so a change of the leader loses none.
 
 pub mod due;
@@ -10,6 +10,7 @@ pub mod restore;
 pub mod retention;
 mod standbys;
 mod subject;
+pub mod turns;
 
 use shoal_proto::backup::Target;
 use shoal_proto::error::Failure;

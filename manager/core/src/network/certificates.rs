@@ -1,4 +1,4 @@
-//! Decides when the hosts of routes get certificates. The leader's loop does what [`due`] returns.
+//! Decides when the hosts of routes get certificates. `manager/src/duty/certificates.rs` does what [`due`] returns.
 //!
 //! ## Design notes
 //! Everything that counts against an authority's limits is in the store before the authority hears of it. So neither a

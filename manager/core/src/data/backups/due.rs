@@ -24,12 +24,8 @@ const CLOCK_ERROR: Duration = Duration::from_mins(15);
 /// A rest after the longest pause is shorter.
 const LONGEST_REST: Duration = Duration::from_hours(5);
 
-/// Returns the subjects whose run should begin.
-pub fn due(store: &Store, now: Timestamp) -> Vec<Subject> {
-    if store.is_unconfirmed() {
-        return Vec::new();
-    }
-
+/// Returns the subjects whose time has come. Some have to wait for their turn.
+pub(crate) fn wanted(store: &Store, now: Timestamp) -> Vec<Subject> {
     let mut subjects = Subject::all(store);
     subjects.retain(|subject| {
         let is_opening = |volume: &Arc<Volume>| {

@@ -21,9 +21,9 @@ const PATIENCE: Duration = Duration::from_mins(10);
 
 pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec<Change> {
     let mut wanted = BTreeMap::new();
-    let mut chosen = BTreeMap::new();
+    let mut loads = BTreeMap::new();
     for subject in subjects.iter().filter(|one| one.chore == Chore::Copy) {
-        let nodes = choose(store, subject, &mut chosen, now);
+        let nodes = choose(store, subject, &mut loads, now);
         wanted.extend(
             subject
                 .volumes()
@@ -62,11 +62,11 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
     changes
 }
 
-/// `chosen` counts the new standbys of this review.
+/// `loads` counts the volumes of each node that was a candidate, with the new standbys of this review.
 fn choose(
     store: &Store,
     subject: &Subject,
-    chosen: &mut BTreeMap<NodeId, usize>,
+    loads: &mut BTreeMap<NodeId, usize>,
     now: Timestamp,
 ) -> Vec<NodeId> {
     let volumes = subject.volumes();
@@ -101,15 +101,15 @@ fn choose(
         };
         let taken = Vec::from_iter(store.node(home).into_iter().chain(kept.iter().copied()));
         let rank = |node: &&Arc<Node>| {
-            let load =
-                store.volumes_involving(node.id).count() + chosen.get(&node.id).unwrap_or(&0);
+            let count = || store.volumes_involving(node.id).count();
+            let load = *loads.entry(node.id).or_insert_with(count);
             let has_backups = store.backup_nodes(&volumes[0]).any(|id| id == node.id);
             (neighbours(subject, node, &taken), has_backups, load)
         };
         let Some(node) = store.nodes().filter(is_free).min_by_key(rank) else {
             break;
         };
-        *chosen.entry(node.id).or_default() += 1;
+        *loads.entry(node.id).or_default() += 1;
         kept.push(node);
     }
 

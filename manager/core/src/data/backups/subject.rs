@@ -122,14 +122,19 @@ impl Subject {
         let mut subjects = Vec::new();
         let mut seen = BTreeSet::new();
         for (part, own) in slots(store, service) {
+            // One volume can connect all slots, and each search for its group would visit them all.
+            if seen.contains(&own[0].id) {
+                continue;
+            }
             let group = together(store, &own[0]);
+            seen.extend(group.iter().map(|volume| volume.id));
             let users = group
                 .iter()
                 .flat_map(|volume| store.slots_of_volume(volume));
             let owner = users
                 .map(|(user, _)| user)
                 .max_by_key(|user| (user.spec.backup.copies, user.id));
-            if owner.is_some_and(|owner| owner.id == service.id) && seen.insert(group[0].id) {
+            if owner.is_some_and(|owner| owner.id == service.id) {
                 subjects.push(Self {
                     chore: Chore::Copy,
                     service: Some(Arc::clone(service)),

@@ -1,5 +1,6 @@
 //! The plan: which jobs the leader begins now.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::certificate::Certificate;
@@ -11,7 +12,7 @@ use super::wait::{self, Hold, account};
 use crate::network::routes::{Issuer, issuer};
 use crate::store::Store;
 
-/// Largest number of jobs that talk to the authority, and also of the others, which never wait for the former.
+/// Largest number of jobs that talk to the authority.
 pub(super) const AT_ONCE: usize = 8;
 
 /// A piece of work for the leader. Each text is a host.
@@ -62,15 +63,28 @@ impl Job {
         }
     }
 
-    fn clashes_with(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Register(_), Self::Register(_)) => true,
-            _ => self == other || self.host().is_some() && self.host() == other.host(),
-        }
+    /// Returns the things that no other job may work on meanwhile.
+    fn claims(&self) -> impl Iterator<Item = Claim<'_>> {
+        let shared = match self {
+            Self::MakeHopKey => Some(Claim::HopKey),
+            Self::MakeLocalCa => Some(Claim::LocalCa),
+            Self::Register(_) | Self::UpdateContact => Some(Claim::Account),
+            _ => None,
+        };
+        shared.into_iter().chain(self.host().map(Claim::Host))
     }
 }
 
-/// Returns the jobs to begin beside the running ones, the most urgent first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Claim<'a> {
+    HopKey,
+    LocalCa,
+    Account,
+    Host(&'a str),
+}
+
+/// Returns the jobs to begin beside the running ones, the most urgent first. Each call reads all hosts, so it returns
+/// all local jobs: a call for every few of them would take quadratic time.
 pub fn due(store: &Store, now: Timestamp, running: &[Job]) -> Vec<Job> {
     if !store.allows(Feature::Routes) {
         return Vec::new();
@@ -85,11 +99,15 @@ pub fn due(store: &Store, now: Timestamp, running: &[Job]) -> Vec<Job> {
         }
     }
 
-    let mut jobs = running.to_vec();
+    let mut claimed = BTreeSet::from_iter(running.iter().flat_map(Job::claims));
+    let mut talking = running
+        .iter()
+        .filter(|job| job.talks_to_authority())
+        .count();
+    let mut jobs = Vec::new();
     for job in &wanted {
-        let is_alike = |other: &&Job| other.talks_to_authority() == job.talks_to_authority();
-        if jobs.iter().filter(is_alike).count() >= AT_ONCE
-            || jobs.iter().any(|other| job.clashes_with(other))
+        if job.talks_to_authority() && talking >= AT_ONCE
+            || job.claims().any(|claim| claimed.contains(&claim))
         {
             continue;
         }
@@ -99,9 +117,11 @@ pub fn due(store: &Store, now: Timestamp, running: &[Job]) -> Vec<Job> {
             }
             budget.spend(host);
         }
+        claimed.extend(job.claims());
+        talking += usize::from(job.talks_to_authority());
         jobs.push(job.clone());
     }
-    jobs.split_off(running.len())
+    jobs
 }
 
 fn hosts_of<'a>(store: &'a Store, wanted: Issuer<'a>) -> impl Iterator<Item = &'a str> {

@@ -52,7 +52,7 @@ pub(crate) fn plan(
 }
 
 /// Returns the changes that follow from a look at all present problems; usually none.
-pub fn observe(store: &Store, present: &[Problem], now: Timestamp) -> Vec<Change> {
+pub(super) fn observe(store: &Store, present: &[Problem], now: Timestamp) -> Vec<Change> {
     if !store.allows(Feature::Problems) {
         return Vec::new();
     }

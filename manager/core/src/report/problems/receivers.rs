@@ -29,12 +29,14 @@ const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 /// A wrong `Retry-After` must not silence a receiver for good.
 const LONGEST_RETRY_AFTER: Duration = Duration::from_hours(1);
 
-/// Returns whether the leader has to call the receiver now.
-pub fn is_due(store: &Store, receiver: &Receiver, now: Timestamp) -> bool {
-    // The heartbeats of a rehearsal would hide the death of the real cluster.
-    if store.is_unconfirmed() {
-        return false;
-    }
+/// Returns the receivers that the leader calls now, beside those whose calls are running.
+pub fn due(store: &Store, now: Timestamp, running: &[Arc<Receiver>]) -> Vec<Arc<Receiver>> {
+    let is_free = |receiver: &&Arc<Receiver>| running.iter().all(|one| one.name != receiver.name);
+    let free = store.receivers().filter(is_free);
+    free.filter(|one| is_due(one, now)).cloned().collect()
+}
+
+fn is_due(receiver: &Receiver, now: Timestamp) -> bool {
     // A leader whose clock was ahead has stored times in the far future.
     let has_come = |time: Timestamp, longest| time <= now || time.since(now) > longest;
     match (&receiver.outage, receiver.form) {

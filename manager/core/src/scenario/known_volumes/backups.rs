@@ -12,7 +12,7 @@ use shoal_proto::time::Timestamp;
 use super::*;
 use crate::cluster::recovery::{self, Survivor};
 use crate::data::backups::retention::{Snapshot, expired};
-use crate::data::backups::{due, restore, review};
+use crate::data::backups::{due, restore, review, turns};
 use crate::report::health::{BackupFault, BackupTrouble};
 
 const HOUR: u64 = 3600;
@@ -76,7 +76,7 @@ impl Site {
     }
 
     fn due(&self) -> Vec<String> {
-        let all = due::due(&self.world.store, self.world.now);
+        let all = due::wanted(&self.world.store, self.world.now);
         all.iter()
             .map(|one| format!("{:?} {}", one.chore, one.name()))
             .collect()
@@ -84,7 +84,7 @@ impl Site {
 
     /// Ends all runs that are due.
     fn finish(&mut self, pause_seconds: u64, failure: Option<&str>) {
-        for subject in due::due(&self.world.store, self.world.now) {
+        for subject in due::wanted(&self.world.store, self.world.now) {
             self.order(BackupRequest::Note(Box::new(RunNote {
                 service: subject.service_name().into(),
                 part: subject.part.clone(),
@@ -174,6 +174,29 @@ fn a_backup_is_due_until_it_has_succeeded_and_failures_back_off() {
 }
 
 #[test]
+fn the_state_and_the_prune_wait_for_the_other_runs_of_their_target() {
+    let (mut site, _) = Site::protecting(saved(single("db")));
+    site.wait(HOUR);
+    site.finish(0, None);
+    site.wait(24 * HOUR);
+    assert_eq!(
+        site.due(),
+        ["Backup db.1", "Backup cluster", "Prune cluster"]
+    );
+
+    let World { store, now, .. } = &site.world;
+    let [volumes, state, prune] = &due::wanted(store, *now)[..] else {
+        unreachable!()
+    };
+    let first = turns::due(store, *now, &[]);
+    assert_eq!(Vec::from_iter(first.iter().map(|one| one.name())), ["db.1"]);
+    for (running, begun) in [(volumes, 0), (state, 1), (prune, 0)] {
+        let beside = turns::due(store, *now, std::slice::from_ref(running));
+        assert_eq!(beside.len(), begun, "beside {}", running.name());
+    }
+}
+
+#[test]
 fn a_clock_that_was_ahead_stops_no_backups() {
     let (mut site, _) = Site::protecting(saved(single("db")));
     let present = site.world.now;
@@ -181,7 +204,7 @@ fn a_clock_that_was_ahead_stops_no_backups() {
     site.finish(1, None);
     let store = &site.world.store;
     assert!(
-        due::due(store, present)
+        due::wanted(store, present)
             .iter()
             .any(|one| one.name() == "db.1")
     );
@@ -435,7 +458,6 @@ fn a_new_site_runs_no_job_and_starts_no_task_without_its_data() {
 
     site.wait(24 * HOUR);
     site.waits(db, "shoal backup restore --all");
-    assert_eq!(site.due(), [""; 0]);
     assert_eq!(site.world.store.tasks_of_service(job).count(), 0);
     assert!(site.world.problems().contains(&"unconfirmed".to_owned()));
 

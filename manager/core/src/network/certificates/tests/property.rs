@@ -210,3 +210,15 @@ fn orders_that_are_not_stored_yet_count_too() {
     assert_eq!(running.len(), 2);
     assert_eq!(due(&site.0.store, site.0.now, &running), []);
 }
+
+#[test]
+fn one_plan_has_all_local_certificates_and_none_twice() {
+    let mut site = Site::ready("first.test:80");
+    for service in 0..4 {
+        let routes = (0..50).map(|number| format!("h{number}.s{service}.test:80 "));
+        site.deploy(10 + service, &String::from_iter(routes));
+    }
+    let all = site.due();
+    assert_eq!(all.len(), 201);
+    assert_eq!(due(&site.0.store, site.0.now, &all[..150]), all[150..]);
+}

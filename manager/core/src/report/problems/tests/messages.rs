@@ -72,7 +72,7 @@ fn report(world: &mut World, retry_after_s: Option<u64>) {
 /// Lets the time pass until the next attempt, and returns its seconds.
 fn pause(world: &mut World) -> u64 {
     let mut seconds = 0;
-    while !receivers::is_due(&world.store, &team(world), world.now) {
+    while receivers::due(&world.store, world.now, &[]).is_empty() {
         world.pass(1);
         seconds += 1;
     }

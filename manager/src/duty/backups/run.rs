@@ -5,29 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use shoal_backup::{Item, Order, Source, WriteState};
-use shoal_engine::volume::Description;
 use shoal_kit::entropy::Entropy;
-use shoal_manager::ManagerHandle;
-use shoal_manager::backup::Passphrase;
-use shoal_manager_core::data::backups::{self, Data, Subject, retention};
+use shoal_manager_core::data::backups::{Data, Subject, retention};
 use shoal_manager_core::store::Store;
+use shoal_proto::backup::order::{Item, Order, Source, WriteState};
 use shoal_proto::backup::{BackupRequest, Chore, RunNote};
 use shoal_proto::error::Failure;
-use shoal_proto::id::{NodeId, ServiceId, VolumeId};
+use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::time::Timestamp;
-use shoal_proto::volume::Mark;
+use shoal_proto::volume::{Description, Mark};
 
-use super::Backups;
-use super::call::{Ended, Nodes, Reporter, repository, target_in};
-use super::catalog::{output_name, snapshots, tags};
-use crate::rights::{Caller, check_backup};
+use super::tags::{output_name, snapshots, tags};
+use super::{Ended, Nodes, Reporter, repository, target_in};
+use crate::backup::Passphrase;
 
 /// Name of the folder with the cluster's state in a snapshot.
-pub(super) const STATE: &str = "cluster";
+pub const STATE: &str = "cluster";
 
 /// Returns a folder that is no volume. `key` tells it from its namesakes.
-pub(super) fn pseudo_item(name: &str, key: &str) -> Item {
+pub fn pseudo_item(name: &str, key: &str) -> Item {
     Item {
         name: name.to_owned(),
         mark: Mark {
@@ -47,13 +43,13 @@ struct Run<'a> {
     has_point_failed: bool,
 }
 
-/// Carries a run out, and notes its result in the store.
-pub(super) async fn perform(
+/// Carries a run out, notes its result in the store, and returns that result. Fails if the note is not stored.
+pub async fn perform(
     nodes: &Nodes,
     store: &Store,
     subject: &Subject,
     reporter: &Reporter,
-) -> Result<(), Failure> {
+) -> Result<Result<(), Failure>, Failure> {
     let mut run = Run {
         nodes,
         store,
@@ -80,8 +76,8 @@ pub(super) async fn perform(
         has_point_failed: run.has_point_failed,
         result: result.clone().map_err(|failure| failure.message),
     };
-    let noted = nodes.request(BackupRequest::Note(Box::new(note))).await;
-    result.and(noted)
+    nodes.request(BackupRequest::Note(Box::new(note))).await?;
+    Ok(result.map(drop))
 }
 
 impl Run<'_> {
@@ -182,6 +178,7 @@ impl Run<'_> {
             point: nodes.point_for(point, source, runner),
             host: subject.name(),
             tags: tags(
+                nodes,
                 self.store,
                 subject,
                 &point.items,
@@ -273,101 +270,10 @@ impl Run<'_> {
     }
 }
 
-pub(super) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     match bytes {
         ..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
         1_000_000..10_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
         _ => format!("{:.1} GB", bytes as f64 / 1e9),
-    }
-}
-
-impl Backups {
-    /// Returns the backups and standby copies of a service.
-    pub fn subjects_of_service(
-        store: &Store,
-        caller: &Caller,
-        id: ServiceId,
-    ) -> Result<Vec<Subject>, Failure> {
-        check_backup(caller, store, id)?;
-        backups::check_confirmed(store)?;
-        let mut subjects = Subject::all(store);
-        subjects.retain(|one| one.service.as_ref().is_some_and(|service| service.id == id));
-        subjects.retain(|one| {
-            one.chore != Chore::Copy
-                || one
-                    .volumes()
-                    .iter()
-                    .any(|volume| !volume.standbys.is_empty())
-        });
-        if subjects.is_empty() {
-            return Err(Failure::conflict(
-                "the service has nothing to back up: it needs --backup TARGET, and a task that has started",
-            ));
-        }
-        Ok(subjects)
-    }
-
-    /// Returns the subjects of one chore for a target. The cluster's state comes last.
-    pub fn subjects_of_target(
-        store: &Store,
-        name: &str,
-        chore: Chore,
-    ) -> Result<Vec<Subject>, Failure> {
-        backups::check_confirmed(store)?;
-        target_in(store, name)?;
-        let mut subjects = Subject::all(store);
-        subjects.retain(|one| one.target == name && one.chore == chore);
-        Ok(subjects)
-    }
-
-    /// Runs one after the other, whatever the schedules say, and goes on after a failure.
-    pub async fn run_now(
-        &self,
-        manager: &ManagerHandle,
-        subjects: &[Subject],
-        reporter: &Reporter,
-    ) -> Result<(), Failure> {
-        let nodes = self.nodes(manager);
-        let mut failed = 0;
-        for subject in subjects {
-            failed += usize::from(
-                perform(&nodes, &manager.local(), subject, reporter)
-                    .await
-                    .is_err(),
-            );
-        }
-        match failed {
-            0 => Ok(()),
-            _ => Err(Failure::conflict(format!(
-                "{failed} of {} runs have failed",
-                subjects.len()
-            ))),
-        }
-    }
-
-    pub async fn check(
-        &self,
-        manager: &ManagerHandle,
-        name: &str,
-        reads_data: bool,
-        reporter: &Reporter,
-    ) -> Result<(), Failure> {
-        let store = manager.local();
-        let target = target_in(&store, name)?;
-        let nodes = self.nodes(manager);
-        let reporter = reporter.about(name);
-        let order = Order::Check {
-            repository: repository(target),
-            reads_data,
-        };
-        nodes
-            .order(nodes.runner(target, None), order, &reporter)
-            .await
-            .result?;
-        reporter.tell(match reads_data {
-            true => "all backups are whole",
-            false => "no backup lacks a part; --read-data also reads the contents",
-        });
-        Ok(())
     }
 }

@@ -1,0 +1,101 @@
+//! The runs and checks that a user asks for.
+
+use shoal_backup::Order;
+use shoal_manager::ManagerHandle;
+use shoal_manager::duty::backups::{Reporter, perform, repository, target_in};
+use shoal_manager_core::data::backups::{self, Subject};
+use shoal_manager_core::store::Store;
+use shoal_proto::backup::Chore;
+use shoal_proto::error::Failure;
+use shoal_proto::id::ServiceId;
+
+use super::Backups;
+use crate::rights::{Caller, check_backup};
+
+impl Backups {
+    /// Returns the backups and standby copies of a service.
+    pub fn subjects_of_service(
+        store: &Store,
+        caller: &Caller,
+        id: ServiceId,
+    ) -> Result<Vec<Subject>, Failure> {
+        check_backup(caller, store, id)?;
+        backups::check_confirmed(store)?;
+        let mut subjects = Subject::all(store);
+        subjects.retain(|one| one.service.as_ref().is_some_and(|service| service.id == id));
+        subjects.retain(|one| {
+            one.chore != Chore::Copy
+                || one
+                    .volumes()
+                    .iter()
+                    .any(|volume| !volume.standbys.is_empty())
+        });
+        if subjects.is_empty() {
+            return Err(Failure::conflict(
+                "the service has nothing to back up: it needs --backup TARGET, and a task that has started",
+            ));
+        }
+        Ok(subjects)
+    }
+
+    /// Returns the subjects of one chore for a target. The cluster's state comes last.
+    pub fn subjects_of_target(
+        store: &Store,
+        name: &str,
+        chore: Chore,
+    ) -> Result<Vec<Subject>, Failure> {
+        backups::check_confirmed(store)?;
+        target_in(store, name)?;
+        let mut subjects = Subject::all(store);
+        subjects.retain(|one| one.target == name && one.chore == chore);
+        Ok(subjects)
+    }
+
+    /// Runs one after the other, whatever the schedules say, and goes on after a failure.
+    pub async fn run_now(
+        &self,
+        manager: &ManagerHandle,
+        subjects: &[Subject],
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let nodes = self.nodes(manager);
+        let mut failed = 0;
+        for subject in subjects {
+            let result = perform(&nodes, &manager.local(), subject, reporter).await;
+            failed += usize::from(result.flatten().is_err());
+        }
+        match failed {
+            0 => Ok(()),
+            _ => Err(Failure::conflict(format!(
+                "{failed} of {} runs have failed",
+                subjects.len()
+            ))),
+        }
+    }
+
+    pub async fn check(
+        &self,
+        manager: &ManagerHandle,
+        name: &str,
+        reads_data: bool,
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let store = manager.local();
+        let target = target_in(&store, name)?;
+        let nodes = self.nodes(manager);
+        let reporter = reporter.about(name);
+        let order = Order::Check {
+            repository: repository(target),
+            reads_data,
+        };
+        nodes
+            .order(nodes.runner(target, None), order, &reporter)
+            .await
+            .result?;
+        reporter.tell(match reads_data {
+            true => "all backups are whole",
+            false => "no backup lacks a part; --read-data also reads the contents",
+        });
+        Ok(())
+    }
+}

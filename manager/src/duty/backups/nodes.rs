@@ -1,0 +1,172 @@
+//! Gives an order to a node, and passes its progress on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use shoal_manager_core::store::{Store, no_target};
+use shoal_proto::backup::order::{
+    BackupEvent, Event, Order, Outcome, Peer, Point, Repository, Ticket,
+};
+use shoal_proto::backup::{BackupRequest, Target};
+use shoal_proto::control::ControlRequest;
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+use shoal_proto::volume::NeededImage;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Reporter;
+use crate::duty::{Events, Outside, write};
+use crate::handle::ManagerHandle;
+
+/// A node that is silent for so long has lost the order.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// The end of an order. The node holds the order's offer until this value is dropped.
+pub struct Ended {
+    pub result: Result<Outcome, Failure>,
+    /// Time for which tasks were frozen.
+    pub pause: Duration,
+    _listener: Option<AbortOnDropHandle<()>>,
+}
+
+impl Ended {
+    pub fn outcome(&self) -> Result<&Outcome, Failure> {
+        self.result.as_ref().map_err(Failure::clone)
+    }
+
+    pub fn point(&self) -> Result<&Point, Failure> {
+        let point = self.outcome()?.point.as_ref();
+        point.ok_or_else(|| Failure::unavailable("the node has offered no point"))
+    }
+}
+
+/// Waits for the end of an order.
+pub async fn follow(events: Result<Events, Failure>, reporter: &Reporter) -> Ended {
+    let waiting = async {
+        let mut events = events?;
+        loop {
+            let lost = || Failure::unavailable("the node has stopped answering");
+            let next = tokio::time::timeout(SILENCE, events.next()).await;
+            match next.ok().flatten().ok_or_else(lost)?? {
+                Event::Progress(progress) => reporter.send(BackupEvent {
+                    step: progress.step,
+                    done_bytes: progress.done_bytes,
+                    total_bytes: progress.total_bytes,
+                    ..BackupEvent::default()
+                }),
+                Event::End { result, pause } => {
+                    let listener = tokio::spawn(events.for_each(async |_| ()));
+                    return Ok(Ended {
+                        result,
+                        pause,
+                        _listener: Some(AbortOnDropHandle::new(listener)),
+                    });
+                }
+            }
+        }
+    };
+    waiting.await.unwrap_or_else(|failure| Ended {
+        result: Err(failure),
+        pause: Duration::ZERO,
+        _listener: None,
+    })
+}
+
+/// The nodes, as one manager reaches them.
+#[derive(Clone)]
+pub struct Nodes {
+    pub manager: ManagerHandle,
+    pub outside: Arc<dyn Outside>,
+}
+
+impl Nodes {
+    pub async fn order(&self, node: NodeId, order: Order, reporter: &Reporter) -> Ended {
+        let mut ended = follow(self.start(node, order).await, reporter).await;
+        if let Err(failure) = &mut ended.result {
+            failure.message = format!(
+                "on {}: {}",
+                self.manager.local().node_name(node),
+                failure.message
+            );
+        }
+        ended
+    }
+
+    async fn start(&self, node: NodeId, order: Order) -> Result<Events, Failure> {
+        let store = self.manager.local();
+        match store.node(node) {
+            _ if node == self.manager.node_id() => {}
+            None => return Err(Failure::unavailable("the node was removed")),
+            Some(known) if !known.status.is_responsive() => {
+                return Err(Failure::unavailable("the node is down"));
+            }
+            Some(_) if !store.knows_volumes_of(node) => {
+                return Err(Failure::conflict("the node needs release 0.4"));
+            }
+            Some(_) => {}
+        }
+
+        let starting = self.outside.order(&self.manager, node, order);
+        let answer = tokio::time::timeout(SILENCE, starting).await;
+        answer.map_err(|_| Failure::unavailable("the node does not answer"))?
+    }
+
+    pub async fn request(&self, request: BackupRequest) -> Result<(), Failure> {
+        write(&self.manager, ControlRequest::Backups(request)).await
+    }
+
+    /// Returns the node that runs restic: that of the target's folder, or else `wanted`.
+    pub fn runner(&self, target: &Target, wanted: Option<NodeId>) -> NodeId {
+        target
+            .location
+            .node()
+            .or(wanted)
+            .unwrap_or_else(|| self.manager.node_id())
+    }
+
+    pub fn ticket(&self, readers: Vec<NodeId>) -> Ticket {
+        let store = self.manager.local();
+        Ticket {
+            number: self.manager.inner.entropy().next_u64(),
+            readers,
+            bytes_per_second: store
+                .cluster()
+                .and_then(|cluster| cluster.spec.volume_bytes_per_second),
+        }
+    }
+
+    /// Returns the point that `source` offers, as `reader` has to name it.
+    pub fn point_for(&self, point: &Point, source: NodeId, reader: NodeId) -> Point {
+        let peer = (source != reader).then(|| Peer {
+            node: source,
+            addr: self
+                .manager
+                .local()
+                .node(source)
+                .and_then(|node| node.status.addr),
+        });
+        Point {
+            peer,
+            ..point.clone()
+        }
+    }
+}
+
+pub fn target_in<'a>(store: &'a Store, name: &str) -> Result<&'a Target, Failure> {
+    store.backup_target(name).ok_or_else(|| no_target(name))
+}
+
+/// Returns the way into a target for nodes, without the user's password.
+pub fn repository(target: &Target) -> Repository {
+    let container = &target.restic.task.container;
+    Repository {
+        location: target.location.clone(),
+        image: NeededImage {
+            name: container.image.clone(),
+            auth: container.registry_auth.clone(),
+        },
+        password: target.node_password.clone(),
+        key: target.node_key.clone(),
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds the present problems, and records their course in the ledger.
+
+use shoal_kit::blocking;
+use shoal_manager_core::network::certificates::Status;
+use shoal_manager_core::report::health::ManagerFault;
+use shoal_manager_core::report::problems::{self, ledger};
+use shoal_manager_core::store::Store;
+use shoal_proto::control::ControlRequest;
+use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
+use shoal_proto::problem::{Problem, ProblemRequest};
+use shoal_proto::time::Timestamp;
+
+use super::{Duty, Work, once_if, write};
+use crate::handle::{ManagerHandle, MemberStatus};
+
+/// Returns the present problems; `members` is `None` without a leader. Reads every node and service, so a large
+/// cluster needs a thread that may block.
+pub fn find(
+    store: &Store,
+    members: Option<&[MemberStatus]>,
+    certificates: Vec<(String, Status)>,
+    now: Timestamp,
+) -> Vec<Problem> {
+    let voters = |members: &[MemberStatus]| {
+        let voters = members.iter().filter(|member| !member.joining);
+        voters.map(|one| (one.node_id, fault_of(one))).collect()
+    };
+    let outside = problems::Outside {
+        voters: members.map(voters),
+        certificates,
+    };
+    problems::find(store, &outside, now)
+}
+
+const fn fault_of(member: &MemberStatus) -> Option<ManagerFault> {
+    match (member.diverged, member.reachable) {
+        (true, _) => Some(ManagerFault::Diverged),
+        (false, false) => Some(ManagerFault::Unreachable),
+        (false, true) => None,
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Ledger;
+
+impl Duty for Ledger {
+    const NAME: &str = "record of problems";
+    type Job = ();
+
+    fn due(store: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
+        once_if(store.allows(Feature::Problems), running)
+    }
+
+    fn acts_outside((): &()) -> bool {
+        false
+    }
+
+    async fn pause(_: &ManagerHandle) {
+        tokio::time::sleep(ledger::PERIOD).await;
+    }
+
+    async fn work(&self, work: Work, (): ()) -> Result<(), Failure> {
+        let members = work.manager.members().await;
+        let store = work.manager.local();
+        let now = work.manager.now();
+        let finding = blocking::run(move || {
+            let certificates = work.outside.certificates(&store, now);
+            find(&store, Some(&members), certificates, now)
+        });
+        let present = finding.await.map_err(|error| Failure::internal(&error))?;
+
+        let request = ControlRequest::Problems(ProblemRequest::Observe(present));
+        write(&work.manager, request).await
+    }
+}
