@@ -78,7 +78,7 @@ pub(super) fn observe(store: &Store, present: &[Problem], now: Timestamp) -> Vec
 
     let absent = store.problem_records();
     let absent = absent.filter(|one| !present.contains_key(&one.id()));
-    let mut absent = Vec::from_iter(absent.map(|one| ProblemRecord::clone(one)));
+    let mut absent = Vec::from_iter(absent.map(|one| corrected(one, now)));
     let coming = records
         .iter()
         .filter(|one| !one.is_told && may_tell(store, one, now));
@@ -169,8 +169,17 @@ fn record_of(store: &Store, problem: &Problem, now: Timestamp) -> ProblemRecord 
             since: Some(now),
             ..ProblemRecord::default()
         },
-        |known| ProblemRecord::clone(known),
+        |known| corrected(known, now),
     )
+}
+
+/// A leader whose clock was ahead has stored times in the future, for which no message may wait.
+fn corrected(record: &ProblemRecord, now: Timestamp) -> ProblemRecord {
+    ProblemRecord {
+        since: record.since.map(|at| at.min(now)),
+        absent_since: record.absent_since.map(|at| at.min(now)),
+        ..record.clone()
+    }
 }
 
 /// The leader applies its entries without decoding them, and must get the same store as the other managers.

@@ -114,6 +114,25 @@ fn a_lost_node_with_100_tasks_is_one_message_and_its_return_another() {
 }
 
 #[test]
+fn a_clock_that_was_ahead_delays_no_message() {
+    let mut world = with_receiver(2);
+    let look_from_the_future = |world: &mut World| {
+        let later = world.now.after(Duration::from_hours(11));
+        let changes = ledger::observe(&world.store, &world.find_problems(), later);
+        world.apply(&changes);
+    };
+    world.lose(2);
+    look_from_the_future(&mut world);
+    wait(&mut world, 70);
+    assert_eq!(outbox(&world), ["+node-lost:n2"]);
+
+    world.back(2);
+    look_from_the_future(&mut world);
+    wait(&mut world, 25);
+    assert_eq!(outbox(&world), ["+node-lost:n2", "-node-lost:n2"]);
+}
+
+#[test]
 fn a_slow_update_a_slow_drain_and_a_short_outage_send_nothing() {
     let mut world = with_receiver(3);
     let web = world.create(replicated("web", 12));
