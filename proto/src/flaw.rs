@@ -82,6 +82,12 @@ flaws! {
     HastyDrain,
     /// A task starts without waiting for the current copy of its volume.
     EmptyStart,
+    /// A promotion opens the newest standby copy of each volume, although another volume lacks that point.
+    MixedPoints,
+    /// A backup that lacks a part displaces the last complete one.
+    IncompleteDisplaces,
+    /// A message leaves its outbox although the receiver has refused it.
+    LostMessage,
 }
 
 impl Flaw {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{
     CopyReport, CopyState, Mark, TransferReport, VolumeRecord, VolumeReport,
@@ -56,6 +57,9 @@ impl Copies {
             .iter()
             .filter(|copy| epoch_of(copy, record.mark).is_some());
         let points = own.filter_map(|copy| Some((copy.state.point_for(at)?, copy)));
+        if Flaw::MixedPoints.is_planted() {
+            return points.max_by_key(|(at, _)| *at).map(|(_, copy)| copy);
+        }
         points.min_by_key(|(at, _)| *at).map(|(_, copy)| copy)
     }
 

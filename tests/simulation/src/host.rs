@@ -27,7 +27,7 @@ use crate::containers::{Containers, Engine};
 use crate::disk::Disk;
 use crate::network::Interface;
 use crate::volumes::Ledger;
-use crate::world;
+use crate::world::{self, World};
 pub(crate) use keys::UnlockKeys;
 use machine::SimulatedMachine;
 
@@ -40,6 +40,7 @@ pub(crate) struct Host(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
+    world: World,
     interface: Interface,
     disk: Disk,
     clock: HostClock,
@@ -72,6 +73,7 @@ struct Daemon {
 
 impl Host {
     pub(crate) fn new(
+        world: World,
         interface: Interface,
         unlock_keys: UnlockKeys,
         ledger: Arc<Ledger>,
@@ -79,6 +81,7 @@ impl Host {
         mut random: StdRng,
     ) -> Self {
         Self(Arc::new(Shared {
+            world,
             interface,
             disk: Disk::new(StdRng::from_rng(&mut random)),
             clock: HostClock::default(),
@@ -229,6 +232,7 @@ impl Host {
             disk: self.disk().clone(),
             engine: Engine::new(&self.name(), self.containers().clone(), random),
             sources: Arc::clone(&self.0.sources),
+            world: self.0.world.clone(),
             level: state.level,
             agent: Mutex::default(),
             identity: Mutex::default(),

@@ -16,6 +16,7 @@ mod disk;
 mod history;
 mod host;
 mod network;
+mod outside;
 mod plan;
 mod single;
 mod system;

@@ -3,11 +3,13 @@
 mod autolock;
 mod cures;
 mod disaster;
+mod duties;
 mod gap;
 mod inject;
 mod moves;
 mod observe;
 mod operator;
+mod promotion;
 mod rotation;
 mod run;
 

@@ -7,28 +7,54 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use shoal_proto::backup::order::Item;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Task;
-use shoal_proto::volume::{CopyReport, CopyState, Storage};
+use shoal_proto::time::Timestamp;
+use shoal_proto::volume::{CopyReport, CopyState, Mark, Storage};
 use tokio::sync::Notify;
 
 use crate::checks::Violation;
 
 /// The volumes that only single replicas with the affinity `follow` mount.
 pub(crate) const GUARDED: [&str; 2] = ["db-rows", "db-log"];
+/// Two further such volumes, which have backups and a standby copy.
+pub(crate) const PROTECTED: [&str; 2] = ["vault-log", "vault-rows"];
+
+pub(crate) fn is_guarded(name: &str) -> bool {
+    GUARDED.contains(&name) || PROTECTED.contains(&name)
+}
 
 /// Shared by all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// Number of writes to each guarded volume.
     pub(crate) acknowledged: Mutex<BTreeMap<String, u64>>,
+    /// The standby copy of each volume that was opened last.
+    pub(crate) promoted: Mutex<BTreeMap<String, Promoted>>,
     pub(crate) violation: OnceLock<Violation>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Promoted {
+    /// The mark that the copy has got.
+    pub(crate) mark: Mark,
+    pub(crate) at: Timestamp,
+    pub(crate) writes: u64,
+}
+
+/// A standby node receives into its shadow, and updates the standby copy from there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Spare {
+    Shadow,
+    Standby,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct StoredCopy {
     pub(crate) report: CopyReport,
     pub(crate) writes: u64,
+    pub(crate) spare: Option<Spare>,
 }
 
 impl StoredCopy {
@@ -39,7 +65,15 @@ impl StoredCopy {
             state: CopyState::Open,
             storage: Storage::Folder,
         };
-        Self { report, writes: 0 }
+        Self {
+            report,
+            writes: 0,
+            spare: None,
+        }
+    }
+
+    pub(crate) fn is_spare(&self, kind: Spare, volume: Mark) -> bool {
+        self.spare == Some(kind) && self.report.mark.is_some_and(|mark| mark.id == volume.id)
     }
 
     pub(crate) fn is_visible_as(&self, name: &str) -> bool {
@@ -52,6 +86,8 @@ pub(crate) struct Volumes {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) copies: Mutex<Vec<StoredCopy>>,
     pub(crate) changed: Notify,
+    /// Held by the order that works on the spare copies.
+    pub(crate) spares: tokio::sync::Mutex<()>,
 }
 
 pub(crate) fn names(task: &Task) -> impl Iterator<Item = &String> {
@@ -62,6 +98,28 @@ impl Volumes {
     pub(crate) fn visible(&self, name: &str) -> Option<StoredCopy> {
         let copies = self.copies.lock();
         copies.iter().find(|copy| copy.is_visible_as(name)).cloned()
+    }
+
+    /// Returns the time and the writes of a whole spare copy.
+    pub(crate) fn spare(&self, kind: Spare, item: &Item) -> Option<(Timestamp, u64)> {
+        let copies = self.copies.lock();
+        let copy = copies.iter().find(|copy| copy.is_spare(kind, item.mark))?;
+        Some((copy.report.state.point_for(Timestamp::ZERO)?, copy.writes))
+    }
+
+    /// `point` is `None` while the copy changes. The engine reports no such copy.
+    pub(crate) fn set_spare(&self, kind: Spare, item: &Item, point: Option<(Timestamp, u64)>) {
+        let mut copies = self.copies.lock();
+        copies.retain(|copy| !copy.is_spare(kind, item.mark));
+        if let Some((at, writes)) = point {
+            let mut copy = StoredCopy::empty(&item.name);
+            copy.report.mark = Some(item.mark);
+            copy.report.state = CopyState::Standby { at };
+            copy.writes = writes;
+            copy.spare = Some(kind);
+            copies.push(copy);
+        }
+        self.changed.notify_one();
     }
 
     /// Creates missing volumes, and refuses closed ones, as the engine does.
@@ -83,7 +141,7 @@ impl Volumes {
     pub(crate) fn write(&self, task: &Task) {
         let mut copies = self.copies.lock();
         let mut ledger = self.ledger.acknowledged.lock();
-        for name in names(task).filter(|name| GUARDED.contains(&name.as_str())) {
+        for name in names(task).filter(|name| is_guarded(name)) {
             let acknowledged = ledger.entry(name.clone()).or_default();
             match copies.iter_mut().find(|copy| copy.is_visible_as(name)) {
                 Some(copy) if copy.writes == *acknowledged => {

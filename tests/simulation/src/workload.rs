@@ -1,6 +1,7 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
 mod databases;
+pub(crate) mod duties;
 mod encryption;
 mod jobs;
 pub(crate) mod misfits;
@@ -20,11 +21,11 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::ObjectKey;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::object::{Config, Node, Service, UpdateState};
+use shoal_proto::object::{Cluster, Config, Node, Service, UpdateState};
 use shoal_proto::spec::{
-    Availability, ConfigSpec, ContainerSpec, FailureAction, NetworkAttachmentSpec, NetworkSpec,
-    PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
-    VolumeAffinity,
+    Availability, ClusterSpec, ConfigSpec, ContainerSpec, FailureAction, NetworkAttachmentSpec,
+    NetworkSpec, PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
+    UpdateOrder, VolumeAffinity,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -296,7 +297,7 @@ impl Workload {
 
     async fn remove_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
         let store = manager.local();
-        if let Some(service) = store.services().choose(random) {
+        if let Some(service) = changeable(&store).choose(random) {
             if service.spec.name == databases::DATABASE {
                 self.has_removed_database.store(true, Ordering::Relaxed);
             }
@@ -309,7 +310,7 @@ impl Workload {
     /// Scales, updates or rolls back a service.
     async fn change_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
         let store = manager.local();
-        let Some(service) = store.services().choose(random) else {
+        let Some(service) = changeable(&store).choose(random) else {
             return;
         };
         let (id, version) = (service.id, service.meta.version);
@@ -361,7 +362,7 @@ impl Workload {
             }
         }
 
-        for service in store.services().filter(|one| !one.pending_delete) {
+        for service in changeable(&store).filter(|one| !one.pending_delete) {
             if service.spec.mode.is_job() {
                 if let Some(request) = jobs::pacify(&store, service) {
                     manager.control(request).await?;
@@ -398,6 +399,23 @@ impl Workload {
         }
 
         Ok(manager.local())
+    }
+}
+
+fn changeable(store: &Store) -> impl Iterator<Item = &Arc<Service>> {
+    store
+        .services()
+        .filter(|one| !duties::is_reserved(&one.spec))
+}
+
+fn update_cluster(cluster: &Cluster, spec: ClusterSpec) -> ControlRequest {
+    ControlRequest::UpdateCluster {
+        version: cluster.meta.version,
+        spec: Box::new(spec),
+        rotate_worker_token: false,
+        rotate_manager_token: false,
+        rotate_unlock_key: false,
+        root: None,
     }
 }
 

@@ -5,20 +5,22 @@
 //! and a suspended daemon stands still. The loop runs one runtime after the other for a short step, and
 //! then delivers the messages that are due. The plan has a runtime, too.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use shoal_proto::id::NodeId;
 use tokio::runtime::Runtime;
 
 use crate::clock;
 use crate::containers::volume_disk::Sources;
 use crate::host::{Host, UnlockKeys};
 use crate::network::Network;
+use crate::outside::Surroundings;
 use crate::volumes::Ledger;
 
 /// Length of a step while hosts talk, and while no message is due. The first message after a silence waits
@@ -29,10 +31,16 @@ const LONG_STEP: Duration = Duration::from_millis(20);
 const LIMIT: Duration = Duration::from_secs(3600);
 
 /// Clones are the same world.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct World(Arc<Shared>);
 
-#[derive(Debug)]
+/// The hosts refer to their world, so a derived form would never end.
+impl fmt::Debug for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "world of seed {}", self.seed())
+    }
+}
+
 struct Shared {
     seed: u64,
     prints_events: bool,
@@ -41,6 +49,7 @@ struct Shared {
     unlock_keys: UnlockKeys,
     ledger: Arc<Ledger>,
     sources: Sources,
+    outside: Mutex<Surroundings>,
     /// Number of the host whose daemon runs at the moment; `None` while the plan runs.
     running: Mutex<Option<usize>>,
     violation: OnceLock<String>,
@@ -81,6 +90,7 @@ impl World {
             unlock_keys: UnlockKeys::default(),
             ledger: Arc::default(),
             sources: Sources::default(),
+            outside: Mutex::new(Surroundings::new(random(seed, "outside"))),
             running: Mutex::default(),
             violation: OnceLock::new(),
         }))
@@ -99,6 +109,10 @@ impl World {
         &self.0.ledger
     }
 
+    pub(crate) fn outside(&self) -> MutexGuard<'_, Surroundings> {
+        self.0.outside.lock()
+    }
+
     pub(crate) fn network(&self) -> &Network {
         &self.0.network
     }
@@ -107,11 +121,18 @@ impl World {
         self.0.hosts.lock().clone()
     }
 
+    /// Returns the host whose running daemon is this node.
+    pub(crate) fn host_of(&self, node: NodeId) -> Option<Host> {
+        let mut hosts = self.hosts().into_iter();
+        hosts.find(|host| host.status().node_id == Some(node))
+    }
+
     /// Adds a host whose daemon is not started yet.
     pub(crate) fn add_host(&self) -> Host {
         let interface = self.network().add_host();
         let random = self.random(&format!("host {}", interface.host));
         let host = Host::new(
+            self.clone(),
             interface,
             self.0.unlock_keys.clone(),
             Arc::clone(&self.0.ledger),

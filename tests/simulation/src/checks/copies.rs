@@ -1,4 +1,5 @@
-//! A volume never has two open copies. After healing it has exactly one, with all acknowledged writes.
+//! A volume never has two open copies, except for the one that a promotion has replaced while its node was away. After
+//! healing it has exactly one, with all acknowledged writes.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,13 @@ use crate::host::Host;
 pub(crate) fn check_open_copies(hosts: &[Host]) -> Result<(), Violation> {
     let mut open = BTreeMap::new();
     for host in hosts {
-        for copy in host.containers().volumes().copies.lock().iter() {
+        let volumes = host.containers().volumes();
+        let promoted = volumes.ledger.promoted.lock().clone();
+        for copy in volumes.copies.lock().iter() {
+            let successor = promoted.get(&copy.report.name).map(|one| one.mark);
             if copy.report.state == CopyState::Open
                 && let Some(mark) = copy.report.mark
+                && successor.is_none_or(|new| new.id != mark.id || new.epoch <= mark.epoch)
                 && let Some(other) = open.insert(mark.id, host)
             {
                 let text = format!(

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::Containers;
 use crate::disk::Disk;
 use crate::network::Interface;
-use crate::volumes::{StoredCopy, names};
+use crate::volumes::{PROTECTED, Promoted, Spare, StoredCopy, names};
 
 /// Time for a change of a copy, and for a pass. It is longer than most containers need for their start.
 pub(crate) const WORK: Duration = Duration::from_millis(400);
@@ -72,8 +72,24 @@ impl SimulatedVolumes {
         let mut copies = volumes.copies.lock();
         let copy = copies.iter_mut().find(|copy| copy.report == *old);
         let copy = copy.ok_or_else(|| Failure::not_found("no such copy"))?;
+        if let (CopyState::Standby { at }, Some(mark)) = (old.state, mark) {
+            let in_use = |_| Failure::unavailable("the copy is still in use");
+            drop(volumes.spares.try_lock().map_err(in_use)?);
+            // The operator has accepted the loss of the later writes.
+            let writes = copy.writes;
+            let ledger = &volumes.ledger;
+            ledger.acknowledged.lock().insert(old.name.clone(), writes);
+            ledger
+                .promoted
+                .lock()
+                .insert(old.name.clone(), Promoted { mark, at, writes });
+            copy.spare = None;
+        }
         copy.report.mark = mark;
         copy.report.state = state;
+        if let (CopyState::Open, Some(mark)) = (state, mark) {
+            copies.retain(|copy| !copy.is_spare(Spare::Standby, mark));
+        }
         Ok(())
     }
 
@@ -82,6 +98,7 @@ impl SimulatedVolumes {
         self.check_space()?;
         let is_former = |copy: &mut StoredCopy| {
             !copy.is_visible_as(&pass.name)
+                && copy.spare.is_none()
                 && copy.report.mark.is_some_and(|mark| mark.id == pass.mark.id)
         };
         let mut copies = self.containers.volumes().copies.lock();
@@ -161,10 +178,20 @@ impl VolumeDisk for SimulatedVolumes {
     }
 
     async fn set_aside(&self, copy: &CopyReport) -> Result<(), Failure> {
-        panic!(
-            "volume {} is set aside, although no run restores or promotes one",
-            copy.name
-        )
+        let name = &copy.name;
+        assert!(
+            PROTECTED.contains(&name.as_str()),
+            "volume {name} is set aside, although no run restores or promotes it"
+        );
+        check_unused(&self.containers, name)?;
+        sleep(WORK).await;
+        self.check_space()?;
+
+        let mut copies = self.containers.volumes().copies.lock();
+        let former = copies.iter_mut().find(|one| one.report == *copy);
+        let former = former.ok_or_else(|| Failure::not_found("no such copy"))?;
+        former.report = StoredCopy::empty(&format!("{name}-replaced")).report;
+        Ok(())
     }
 
     async fn drop_tombstone(&self, copy: &CopyReport) -> Result<(), Failure> {

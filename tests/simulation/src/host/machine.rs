@@ -18,6 +18,8 @@ use crate::containers::Engine;
 use crate::containers::volume_disk::{SimulatedVolumes, Sources};
 use crate::disk::Disk;
 use crate::network::Interface;
+use crate::outside::SimulatedOutside;
+use crate::world::World;
 
 #[derive(Debug)]
 pub(super) struct SimulatedMachine {
@@ -25,6 +27,7 @@ pub(super) struct SimulatedMachine {
     pub(super) disk: Disk,
     pub(super) engine: Engine,
     pub(super) sources: Sources,
+    pub(super) world: World,
     /// Level of the daemon's release.
     pub(super) level: u32,
     /// The agent that was started last.
@@ -53,6 +56,10 @@ impl Machine for SimulatedMachine {
 
     fn configure_manager(&self, options: &mut ManagerOptions) {
         options.disk = self.disk.for_manager();
+        options.outside = Some(Arc::new(SimulatedOutside {
+            world: self.world.clone(),
+            host: self.world.hosts().remove(self.interface.host),
+        }));
     }
 
     fn level(&self) -> u32 {

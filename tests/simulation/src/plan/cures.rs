@@ -7,7 +7,7 @@ use shoal_proto::object::{Standing, Volume};
 
 use super::Disaster;
 use super::run::Run;
-use crate::volumes::GUARDED;
+use crate::volumes::is_guarded;
 
 impl Run {
     /// Makes one decision, and fails if one was necessary. Only a disaster puts guarded data in question.
@@ -19,9 +19,7 @@ impl Run {
         };
         let text = format!("the operator has to decide: {request:?}");
         self.world.event(&text);
-        self.leader()?
-            .ask_manager(|manager| async move { manager.control(request).await })
-            .await?;
+        self.send(vec![request]).await?;
         Err(text)
     }
 
@@ -72,8 +70,7 @@ fn choose_namesake(store: &Store) -> Option<ControlRequest> {
     let wait = unplaced
         .filter_map(|task| wait_of(store, task))
         .find(|wait| {
-            matches!(wait.reason, Reason::Ambiguous(_))
-                && !GUARDED.contains(&wait.volume.name.as_str())
+            matches!(wait.reason, Reason::Ambiguous(_)) && !is_guarded(&wait.volume.name)
         })?;
     Some(ControlRequest::UseVolume {
         name: wait.volume.name.clone(),

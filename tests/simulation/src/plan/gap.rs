@@ -45,7 +45,7 @@ impl Run {
     }
 
     fn census(&self) -> Result<Census, String> {
-        let store = self.leader()?.manager().ok_or("no manager leads")?.local();
+        let store = self.store()?;
         // The last repair of a service may not have reached its tasks yet.
         let wanted = store
             .tasks()

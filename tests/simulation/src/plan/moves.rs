@@ -170,14 +170,12 @@ impl Run {
             .node_id
             .ok_or("the target is no member")?;
         let request = ControlRequest::MoveVolume { id: volume.id, to };
-        self.leader()?
-            .ask_manager(|manager| async move { manager.control(request).await })
-            .await?;
+        self.send(vec![request]).await?;
         Ok(workers)
     }
 
     fn moved_volume(&self) -> Result<Volume, String> {
-        let store = self.leader()?.manager().ok_or("no manager leads")?.local();
+        let store = self.store()?;
         let volume = store
             .volumes_named(GUARDED[0])
             .next()

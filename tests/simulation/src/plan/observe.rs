@@ -22,7 +22,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn start(world: &World) {
     let checks = Arc::new(Mutex::new(Checks::default()));
     for host in world.hosts() {
-        spawn(world.clone(), watch_store(host, Arc::clone(&checks)));
+        spawn(
+            world.clone(),
+            watch_store(world.clone(), host, Arc::clone(&checks)),
+        );
     }
     spawn(world.clone(), watch_hosts(world.clone()));
 }
@@ -31,7 +34,11 @@ fn spawn(world: World, observer: impl Future<Output = Result<(), Violation>> + S
     tokio::spawn(async move { observer.await.map_err(|violation| world.fail(violation)) });
 }
 
-async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Violation> {
+async fn watch_store(
+    world: World,
+    host: Host,
+    checks: Arc<Mutex<Checks>>,
+) -> Result<(), Violation> {
     loop {
         let Some(manager) = host.manager() else {
             sleep(INTERVAL).await;
@@ -39,6 +46,7 @@ async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Viola
         };
         let store = manager.local();
         host.unlock_keys().note(&store);
+        world.outside().messages.note_outboxes(&store);
         check_level(&host, &store)?;
         if manager.has_differences() {
             let text = format!("{} reports a manager with another state", host.name());

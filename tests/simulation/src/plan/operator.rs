@@ -1,6 +1,7 @@
 //! The commands with which an operator builds and changes the cluster.
 
 use rand::RngExt;
+use shoal_manager_core::store::Store;
 use shoal_node::control::{InitRequest, JoinRequest, NodeControl};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
@@ -27,6 +28,22 @@ impl Run {
             .ok_or_else(|| "no manager leads".to_owned())
     }
 
+    /// Returns the store of the leader.
+    pub(super) fn store(&self) -> Result<Store, String> {
+        Ok(self.leader()?.manager().ok_or("no manager leads")?.local())
+    }
+
+    /// Sends requests to the leader, up to the first that fails.
+    pub(super) async fn send(&self, requests: Vec<ControlRequest>) -> Result<(), String> {
+        for request in requests {
+            let leader = self.leader()?;
+            leader
+                .ask_manager(|manager| async move { manager.control(request).await })
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Starts a new host under the conditions of the plan.
     pub(super) fn add_host(&self, level: u32) -> Host {
         let host = self.world.add_host();
@@ -34,6 +51,8 @@ impl Run {
         let mut random = self.world.random(&format!("skew of {}", host.name()));
         host.clock()
             .shift(random.random_range(-conditions.skew_seconds..=conditions.skew_seconds));
+        host.clock()
+            .shift(self.world.outside().skipped.as_secs().cast_signed());
         host.disk().set_sync_time(conditions.sync);
         host.install(level);
         host.start();

@@ -12,8 +12,9 @@ use shoal_proto::spec::NodeRole;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::duties::DONE_WITHIN;
 use super::{Disaster, Fault, Plan, Step, moves, observe, pick};
-use crate::checks::{Expected, check_lock, check_peak, check_root, settled};
+use crate::checks::{Expected, check_all_told, check_lock, check_peak, check_root, settled};
 use crate::host::Host;
 use crate::network::Link;
 use crate::workload::Workload;
@@ -70,6 +71,12 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         .ask_manager(|manager| async move { manager.backup().await })
         .await?;
 
+    // A cluster at an older level gets its duties after its upgrade.
+    if run.has_duties()
+        && let Err(reason) = run.assign_duties().await
+    {
+        run.world.event(reason);
+    }
     let first_root = run.root().await?;
     let ((), has_rotated) = tokio::join!(run.trouble(), run.rotate_roots());
     run.heal("the faults").await?;
@@ -78,6 +85,10 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
     }
     run.check_files()?;
     run.survive_gap().await?;
+    let duties = match run.has_duties() {
+        true => run.check_duties().await?,
+        false => "no duties".to_owned(),
+    };
     match run.plan.disaster {
         Some(disaster) => {
             run.suffer(disaster, backup).await?;
@@ -98,7 +109,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
 
     check_peak().map_err(|violation| violation.to_string())?;
     let (reads, writes) = run.workload.counts();
-    Ok(format!("{reads} reads, {writes} writes"))
+    Ok(format!("{reads} reads, {writes} writes, {duties}"))
 }
 
 impl Run {
@@ -136,6 +147,12 @@ impl Run {
             version.ok_or("does not rest: there is no leader")
         };
         sleep(CALM).await;
+        let is_told = || async {
+            let manager = self.leader()?.manager().ok_or("no manager leads")?;
+            check_all_told(&manager.local(), manager.now(), REST)
+        };
+        self.expect("record its last problems", DONE_WITHIN * 2, is_told)
+            .await?;
         self.world.event("the cluster has to rest");
         let before = version()?;
         sleep(REST).await;

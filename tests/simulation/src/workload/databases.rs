@@ -28,23 +28,26 @@ pub(super) fn mount(name: &str) -> Mount {
     }
 }
 
+pub(super) fn spec(name: &str, volumes: &[&str]) -> ServiceSpec {
+    let mut spec = ServiceSpec {
+        name: name.to_owned(),
+        mode: ServiceMode::Replicated { replicas: 1 },
+        volume_affinity: Some(VolumeAffinity::Follow),
+        ..ServiceSpec::default()
+    };
+    let container = &mut Arc::make_mut(&mut spec.task).container;
+    container.image = "web:1".to_owned();
+    container.mounts = volumes.iter().copied().map(mount).collect();
+    spec
+}
+
 /// Returns the requests that create the missing services.
 pub(super) fn create(store: &Store) -> Vec<ControlRequest> {
     let mut requests = Vec::new();
     for (name, volumes) in SERVICES {
-        if !store.allows(Feature::Volumes) || store.service_by_name(name).is_some() {
-            continue;
+        if store.allows(Feature::Volumes) && store.service_by_name(name).is_none() {
+            requests.push(ControlRequest::CreateService(Box::new(spec(name, volumes))));
         }
-        let mut spec = ServiceSpec {
-            name: name.to_owned(),
-            mode: ServiceMode::Replicated { replicas: 1 },
-            volume_affinity: Some(VolumeAffinity::Follow),
-            ..ServiceSpec::default()
-        };
-        let container = &mut Arc::make_mut(&mut spec.task).container;
-        container.image = "web:1".to_owned();
-        container.mounts = volumes.iter().copied().map(mount).collect();
-        requests.push(ControlRequest::CreateService(Box::new(spec)));
     }
     requests
 }

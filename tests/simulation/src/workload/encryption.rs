@@ -11,12 +11,5 @@ pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlReque
     let mut spec = cluster.spec.clone();
     spec.encryption.covers_all = random.random_bool(0.7);
     spec.encryption.tunnel.key_generation += random.random_range(0..2);
-    Some(ControlRequest::UpdateCluster {
-        version: cluster.meta.version,
-        spec: Box::new(spec),
-        rotate_worker_token: false,
-        rotate_manager_token: false,
-        rotate_unlock_key: false,
-        root: None,
-    })
+    Some(super::update_cluster(cluster, spec))
 }

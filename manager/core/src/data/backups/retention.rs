@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use shoal_proto::backup::Retention;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::VolumeId;
 use shoal_proto::time::Timestamp;
 
@@ -61,7 +62,7 @@ pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Sn
             .entry((
                 &one.service,
                 &one.volumes,
-                one.bytes == 0 || one.is_incomplete,
+                one.bytes == 0 || one.is_incomplete && !Flaw::IncompleteDisplaces.is_planted(),
             ))
             .or_default()
             .push(one);

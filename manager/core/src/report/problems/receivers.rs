@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use shoal_proto::backup::Hidden;
 use shoal_proto::error::Failure;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::level::Feature;
 use shoal_proto::problem::Kind;
 use shoal_proto::receiver::{Entry, Form, Message, Outage, Receiver, ReceiverRequest, Refusal};
@@ -179,8 +180,10 @@ fn after_attempt(
     now: Timestamp,
 ) -> Receiver {
     let mut receiver = receiver.clone();
-    let Err(refusal) = result else {
+    if result.is_ok() || Flaw::LostMessage.is_planted() {
         receiver.outbox.retain(|one| Some(one.number) != message);
+    }
+    let Err(refusal) = result else {
         receiver.delivered_at = Some(now);
         receiver.outage = None;
         return receiver;
