@@ -8,7 +8,8 @@ use shoal_proto::object::Node;
 
 use super::{Kind, Trouble, nodes};
 use crate::network::encryption;
-use crate::network::hosts::{answers_probes, data_address, is_too_old_for, report};
+use crate::network::hosts::{answers_probes, data_address, report};
+use crate::network::old::{admits, is_too_old_for};
 use crate::store::Store;
 
 /// The node goes by its id, because only a look at all nodes tells whether its name is unique.
@@ -138,7 +139,7 @@ impl Host<'_> {
         }
 
         let reported = node.reported_key();
-        let detail = if mesh.is_some_and(|mesh| !encryption::admits(self.store, mesh.id, node)) {
+        let detail = if mesh.is_some_and(|mesh| !admits(self.store, mesh.id, node.id)) {
             "the release on this node is too old for the encrypted routing mesh: upgrade the node"
         } else if reported.is_some() && reported != node.tunnel.map(|end| end.key) {
             "this node reports the encryption key of another node: run `swarm update --rotate-encryption-keys`"

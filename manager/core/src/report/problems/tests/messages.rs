@@ -72,7 +72,7 @@ fn report(world: &mut World, retry_after_s: Option<u64>) {
 /// Lets the time pass until the next attempt, and returns its seconds.
 fn pause(world: &mut World) -> u64 {
     let mut seconds = 0;
-    while !receivers::is_due(&world.store, &team(world), world.now) {
+    while receivers::due(&world.store, world.now, &[]).is_empty() {
         world.pass(1);
         seconds += 1;
     }
@@ -111,6 +111,25 @@ fn a_lost_node_with_100_tasks_is_one_message_and_its_return_another() {
     assert_eq!(outbox(&world).len(), 2);
     assert!(outbox(&world)[1].starts_with("-node-lost:n2 -replicas:web0"));
     assert_eq!(world.store.problem_records().count(), 0);
+}
+
+#[test]
+fn a_clock_that_was_ahead_delays_no_message() {
+    let mut world = with_receiver(2);
+    let look_from_the_future = |world: &mut World| {
+        let later = world.now.after(Duration::from_hours(11));
+        let changes = ledger::observe(&world.store, &world.find_problems(), later);
+        world.apply(&changes);
+    };
+    world.lose(2);
+    look_from_the_future(&mut world);
+    wait(&mut world, 70);
+    assert_eq!(outbox(&world), ["+node-lost:n2"]);
+
+    world.back(2);
+    look_from_the_future(&mut world);
+    wait(&mut world, 25);
+    assert_eq!(outbox(&world), ["+node-lost:n2", "-node-lost:n2"]);
 }
 
 #[test]
