@@ -112,10 +112,7 @@ struct Needs {
 impl Needs {
     fn of(store: &Store, node: NodeId) -> Self {
         let mut needs = Self::default();
-        for task in store
-            .tasks_of_node(node)
-            .filter(|task| record::is_alive_on_node(task))
-        {
+        for task in store.tasks_of_node(node).filter(|task| task.is_on_node()) {
             needs
                 .secrets
                 .extend(task.spec.container.secrets.iter().map(|secret| secret.id));

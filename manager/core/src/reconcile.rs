@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId, StackId};
-use shoal_proto::object::{Slot, Task};
+use shoal_proto::object::Slot;
 use shoal_proto::time::Timestamp;
 
 use crate::data::mover;
@@ -33,7 +33,6 @@ use crate::services::orchestrator;
 use crate::services::rollout::rebalance;
 use crate::services::stack;
 use crate::services::update;
-use crate::slot::Freshness;
 use crate::slot::drain;
 use crate::slot::enforcer;
 use crate::slot::reaper;
@@ -252,15 +251,7 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
     let reservations = mover::reconcile(draft, sources, &mut groups);
     let successors = update::successors(&draft.store, &groups);
     scheduler::schedule(draft, &groups, &reservations);
-    update::make_way(draft, &successors);
-}
-
-/// Returns whether `task` runs the current spec of its service: the opposite of Swarm's
-/// `IsTaskDirty`. A task whose service was deleted is not up to date.
-pub fn is_up_to_date(store: &Store, task: &Task) -> bool {
-    store
-        .service(task.service_id)
-        .is_some_and(|service| !Freshness::new(service).is_dirty(store, task))
+    orchestrator::make_way(draft, &successors);
 }
 
 /// A pass over everything takes place at least this often, in case a change was overlooked.

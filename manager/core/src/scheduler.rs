@@ -26,7 +26,6 @@ mod balance;
 mod exclusion;
 mod explain;
 mod gather;
-mod handover;
 mod home;
 mod moving;
 mod named;
@@ -49,7 +48,8 @@ use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;
 use crate::slot::tasks_in;
-use crate::slot::{holds_host_port, is_serving, is_successor, outgoing, predecessor};
+use crate::slot::wait::awaited_writer;
+use crate::slot::{holds_host_port, outgoing, predecessor};
 use crate::store::Store;
 use crate::store::change::Standby;
 use crate::store::change::TaskPatch;
@@ -62,7 +62,6 @@ pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
 pub(crate) use explain::bytes;
 use gather::Gathering;
-pub(crate) use handover::awaited_writer;
 use node::{Cluster, Needs};
 pub(crate) use target::{Arrival, Reservations, Targets};
 use tree::Tree;
@@ -202,9 +201,13 @@ fn place_group(
         }
     }
 
-    let waiting: Vec<_> = free
-        .filter(|task| !place_as_successor(draft, cluster, &needs, task))
-        .collect();
+    let mut waiting = Vec::new();
+    for task in free {
+        match node_of_slot(&draft.store, cluster, &needs, task) {
+            Some(index) => assign(draft, task, cluster.take(index, &needs)),
+            None => waiting.push(task),
+        }
+    }
     if let Some(first) = waiting.first() {
         wake_for_image(draft, cluster);
         let reason = explain::explain(cluster, &needs, None);
@@ -239,9 +242,7 @@ fn place_by_volumes<'a>(
 /// Tells the cluster of all tasks that an update keeps only until their successors are prepared or running.
 fn note_outgoing(store: &Store, cluster: &mut Cluster, service: ServiceId) {
     let is_coming = |task: &&Arc<Task>| {
-        task.by_update
-            && task.desired_state <= TaskState::Running
-            && task.status.state < TaskState::Running
+        task.by_update && task.is_runnable() && task.status.state < TaskState::Running
     };
     for task in store.tasks_of_service(service).filter(is_coming) {
         let old = predecessor(store, task).or_else(|| outgoing(store, task));
@@ -254,12 +255,9 @@ fn note_outgoing(store: &Store, cluster: &mut Cluster, service: ServiceId) {
 /// Places a task whose node is fixed, so only the free resources are checked.
 fn place_bound(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task: &Arc<Task>) {
     let index = bound_node(&draft.store, task).and_then(|id| cluster.index_of(id));
-    match index.filter(|index| cluster.accepts(*index, needs)) {
-        Some(index) => {
-            let node = cluster.take(index, needs);
-            assign(draft, task, node);
-        }
-        None if place_as_successor(draft, cluster, needs, task) => {}
+    let free = index.filter(|index| cluster.accepts(*index, needs));
+    match free.or_else(|| node_of_slot(&draft.store, cluster, needs, task)) {
+        Some(index) => assign(draft, task, cluster.take(index, needs)),
         None => {
             wake_for_image(draft, cluster);
             let reason = explain::explain(cluster, needs, Some(index));
@@ -269,55 +267,40 @@ fn place_bound(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task
     }
 }
 
-/// Places a task for which no node has room by the rights of its slot. Returns false if this is not possible.
-fn place_as_successor(
-    draft: &mut Draft<'_>,
-    cluster: &mut Cluster,
-    needs: &Needs,
-    task: &Arc<Task>,
-) -> bool {
-    place_beside(draft, cluster, needs, task) || pressure::keeps_slot(draft, cluster, needs, task)
+/// Returns a node without room that a task may take by the rights of its slot.
+fn node_of_slot(store: &Store, cluster: &mut Cluster, needs: &Needs, task: &Task) -> Option<usize> {
+    node_of_predecessor(store, cluster, needs, task)
+        .or_else(|| pressure::former_node(store, cluster, needs, task))
 }
 
-/// Places a task that is only prepared on the node of its predecessor, whose resources it will take over.
-/// Returns false if this is not possible.
-fn place_beside(
-    draft: &mut Draft<'_>,
-    cluster: &mut Cluster,
+/// Returns the node on which a task that is only prepared can take over the resources of its predecessor.
+fn node_of_predecessor(
+    store: &Store,
+    cluster: &Cluster,
     needs: &Needs,
-    task: &Arc<Task>,
-) -> bool {
-    // With start-first, a prepared task will run beside a serving predecessor, unless both need one port.
-    let service = draft.store.service(task.service_id);
+    task: &Task,
+) -> Option<usize> {
+    let old = predecessor(store, task).filter(|_| task.by_move.is_none())?;
+    // With start-first, a prepared task will run beside a serving predecessor, unless it can get its host port only
+    // from that one. A stopping task will free the port on another node.
+    let service = store.service(task.service_id);
     let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
-    if task.by_move.is_some() {
-        return false;
-    }
-    let old = predecessor(&draft.store, task)
-        .filter(|old| !starts_first || !is_serving(old) || needs_port_of(&draft.store, task, old));
-    let found = old.and_then(|old| {
-        let index = old.node_id.and_then(|node| cluster.index_of(node))?;
-        cluster
-            .accepts_instead_of(index, needs, old)
-            .then_some(index)
-    });
-    if let Some(index) = found {
-        let node = cluster.take(index, needs);
-        assign(draft, task, node);
-    }
-    found.is_some()
-}
-
-/// Returns whether a task can get its host port only from `old`. A stopping task will free it on another node.
-fn needs_port_of(store: &Store, task: &Task, old: &Task) -> bool {
     let frees_port = |other: &Arc<Task>| {
-        let node = other.node_id.and_then(|id| store.node(id));
-        other.desired_state > TaskState::Running
-            && !other.status.state.is_terminal()
-            && node.is_some_and(|node| node.status.is_responsive())
+        let node = store.node_of(other).filter(|_| !other.is_runnable());
+        !other.status.state.is_terminal() && node.is_some_and(|node| node.status.is_responsive())
     };
-    holds_host_port(old, &task.ports)
-        && (task.node_id.is_some() || !store.tasks_of_service(task.service_id).any(frees_port))
+    let needs_port = || {
+        holds_host_port(old, &task.ports)
+            && (task.node_id.is_some() || !store.tasks_of_service(task.service_id).any(frees_port))
+    };
+    if starts_first && old.is_serving() && !needs_port() {
+        return None;
+    }
+
+    let index = cluster.index_of(old.node_id?)?;
+    cluster
+        .accepts_instead_of(index, needs, old)
+        .then_some(index)
 }
 
 /// Sets a timer for the time at which nodes without the image may try again.
@@ -360,7 +343,7 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
     if patch.named_resources.is_some()
         || task.spec.container.named_volumes().next().is_some()
         || task.desired_state == TaskState::Ready
-            && (is_successor(task)
+            && (task.by_update
                 || draft
                     .store
                     .service(task.service_id)

@@ -1,5 +1,6 @@
 //! Slots: the tasks in each slot of a service, and the creation of new ones.
 
+pub(crate) mod crashes;
 pub(crate) mod direction;
 pub mod drain;
 mod eligible;
@@ -11,7 +12,8 @@ pub(crate) mod restart;
 pub(crate) mod returning;
 mod slots;
 mod source;
-mod steadiness;
+mod view;
+pub(crate) mod wait;
 
 use std::sync::Arc;
 
@@ -34,7 +36,8 @@ pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use origin::Origin;
 pub(crate) use slots::Slots;
-pub(crate) use steadiness::{has_taken_over, is_crash_looping, is_in_quick_loop};
+pub(crate) use source::has_taken_over;
+pub(crate) use view::{Lineage, Purpose, SlotView};
 
 /// Returns all tasks of one slot, terminated ones included.
 pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Vec<Arc<Task>> {
@@ -47,44 +50,6 @@ pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Vec<Arc<Task>> {
     }
 }
 
-/// Returns whether `task` should run, now or after its preparation.
-pub(crate) fn is_runnable(task: &Task) -> bool {
-    task.desired_state <= TaskState::Running
-}
-
-/// Returns whether `task` is runnable and has not terminated.
-pub(crate) fn is_alive(task: &Task) -> bool {
-    is_runnable(task) && !task.status.state.is_terminal()
-}
-
-/// Returns whether `task` runs, and is meant to.
-pub(crate) fn is_serving(task: &Task) -> bool {
-    task.desired_state == TaskState::Running && task.status.state == TaskState::Running
-}
-
-/// Returns whether the scheduler has given `task` to a node.
-pub(crate) fn is_placed(task: &Task) -> bool {
-    task.status.state >= TaskState::Assigned
-}
-
-/// Returns whether the allocator or the scheduler has found no room for a task.
-pub(crate) fn is_unplaced(task: &Task) -> bool {
-    !is_placed(task) && !task.status.error.is_empty()
-}
-
-/// Returns whether an update has created a task, and has not told it to start yet.
-pub(crate) fn is_successor(task: &Task) -> bool {
-    task.by_update && task.desired_state == TaskState::Ready
-}
-
-/// Returns when a task that has ended began to run. A short task may end before it is reported as running.
-pub(crate) fn began(task: &Task) -> Timestamp {
-    match task.running_since {
-        Timestamp::ZERO => task.ended_at,
-        since => since,
-    }
-}
-
 pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
     slot.iter()
         .max_by_key(|task| (task.meta.created_at, task.meta.version, task.id))
@@ -93,9 +58,7 @@ pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
 /// Returns the slot's last task on a node with disk pressure. This task entitles the slot to stay there.
 pub(crate) fn last_on_full_disk<'a>(store: &Store, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     slot.iter()
-        .filter(|task| {
-            task.status.state >= TaskState::Assigned && task.desired_state != TaskState::Remove
-        })
+        .filter(|task| task.is_placed() && task.desired_state != TaskState::Remove)
         .filter(|task| {
             task.node_id
                 .is_some_and(|node| store.has_disk_pressure(node))
@@ -110,7 +73,7 @@ pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<T
             || task.by_update && other.spec_version < task.spec_version
     };
     (task.desired_state == TaskState::Ready)
-        .then(|| find_beside(store, task, |other| is_placed(other) && is_before(other)))?
+        .then(|| find_beside(store, task, |other| other.is_placed() && is_before(other)))?
 }
 
 /// Returns the running task that `task` will replace, in either order of an update.
@@ -126,7 +89,7 @@ fn find_beside<'a>(
     task: &Task,
     select: impl Fn(&Task) -> bool,
 ) -> Option<&'a Arc<Task>> {
-    let is_wanted = |other: &&Arc<Task>| other.id != task.id && is_alive(other) && select(other);
+    let is_wanted = |other: &&Arc<Task>| other.id != task.id && other.is_alive() && select(other);
     match task.slot() {
         Slot::OnNode(node) => store
             .tasks_of_service_on(task.service_id, node)
@@ -140,13 +103,20 @@ pub(crate) fn holds_host_port(task: &Task, ports: &[PortConfig]) -> bool {
     host_ports(&task.ports).any(|held| host_ports(ports).any(|port| port == held))
 }
 
-/// Returns whether the slot needs no further task: no task is runnable, and the restart policy does
-/// not demand a replacement for the last one. A slot that is being removed does not count.
-pub(crate) fn is_finished(slot: &[Arc<Task>], now: Timestamp) -> bool {
-    !slot.iter().any(|task| is_runnable(task))
-        && newest(slot).is_some_and(|task| {
-            task.desired_state != TaskState::Remove && !should_restart(task, now)
-        })
+/// Returns the last task of a finished slot: no task is runnable, and the restart policy demands no replacement. A slot
+/// that is being removed does not count.
+pub(crate) fn finished(slot: &[Arc<Task>], now: Timestamp) -> Option<&Arc<Task>> {
+    if slot.iter().any(|task| task.is_runnable()) {
+        return None;
+    }
+
+    newest(slot)
+        .filter(|task| task.desired_state != TaskState::Remove && !should_restart(task, now))
+}
+
+/// Returns whether the slot needs no further task.
+pub(crate) fn is_filled(slot: &[Arc<Task>], now: Timestamp) -> bool {
+    slot.iter().any(|task| task.is_runnable()) || finished(slot, now).is_some()
 }
 
 /// Creates a task in the slot `key`, whose present tasks are `slot`. While one of them is still

@@ -23,6 +23,7 @@ mod counts;
 mod difference;
 mod digest;
 pub(crate) mod draft;
+pub(crate) mod fate;
 mod former_homes;
 mod homes;
 mod images;
@@ -143,6 +144,11 @@ impl Store {
 
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
+    }
+
+    /// Returns `None` if the task has no node yet, or its node was removed.
+    pub fn node_of(&self, task: &Task) -> Option<&Node> {
+        self.node(task.node_id?).map(Arc::as_ref)
     }
 
     /// Returns the hostname of a node for messages to users, or its id if the hostname is not known.

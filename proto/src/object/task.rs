@@ -79,6 +79,13 @@ pub struct TaskStatus {
     pub shared_mounts: MountSet,
 }
 
+impl TaskStatus {
+    /// Returns `None` until the program has ended. The task itself ends when its last bytes have arrived.
+    pub fn exit_code(&self) -> Option<i32> {
+        self.container.as_ref()?.exit_code
+    }
+}
+
 /// Restart counters of a slot. Each task passes them to its replacement, so no leader has to
 /// remember them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -188,6 +195,31 @@ impl Slot {
 }
 
 impl Task {
+    /// Returns whether the task should run, now or after its preparation.
+    pub fn is_runnable(&self) -> bool {
+        self.desired_state <= TaskState::Running
+    }
+
+    /// Returns whether the task is runnable and has not terminated.
+    pub fn is_alive(&self) -> bool {
+        self.is_runnable() && !self.status.state.is_terminal()
+    }
+
+    /// Returns whether the task runs, and is meant to.
+    pub fn is_serving(&self) -> bool {
+        self.desired_state == TaskState::Running && self.status.state == TaskState::Running
+    }
+
+    /// Returns whether the scheduler has given the task to a node.
+    pub fn is_placed(&self) -> bool {
+        self.status.state >= TaskState::Assigned
+    }
+
+    /// Returns whether the task was placed, and its end has not been reported.
+    pub fn is_on_node(&self) -> bool {
+        self.is_placed() && !self.status.state.is_terminal()
+    }
+
     /// Returns how long the task keeps running after it was told to stop.
     pub fn stop_delay(&self) -> Duration {
         Duration::from_millis(self.stop_delay_ms.map_or(0, NonZeroU32::get).into())

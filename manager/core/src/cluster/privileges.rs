@@ -8,7 +8,6 @@
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::host::SERVICE_PRIVILEGES;
 use shoal_proto::spec::{ClusterSpec, ServicePrivileges, TaskSpec};
-use shoal_proto::task_state::TaskState;
 
 use crate::store::Store;
 
@@ -55,9 +54,7 @@ pub(crate) fn check_cluster(spec: &ClusterSpec, store: &Store) -> Result<(), Fai
     let mut users = Vec::new();
     for service in store.services().filter(|service| !service.pending_delete) {
         let tasks = store.tasks_of_service(service.id);
-        let alive = tasks.filter(|task| {
-            task.desired_state <= TaskState::Running && !task.status.state.is_terminal()
-        });
+        let alive = tasks.filter(|task| task.is_alive());
         let mut specs = std::iter::once(&service.spec.task).chain(alive.map(|task| &task.spec));
         if let Some((_, label)) = specs.find_map(|task| excess(task, wanted)) {
             users.push(format!("{} ({label})", service.spec.name));

@@ -12,10 +12,9 @@ use crate::store::Store;
 /// Returns whether a task serves on a node that sends heartbeats.
 pub(super) fn is_responsive(store: &Store, task: &Task) -> bool {
     task.status.can_serve()
-        && task.desired_state <= TaskState::Running
-        && task
-            .node_id
-            .and_then(|id| store.node(id))
+        && task.is_runnable()
+        && store
+            .node_of(task)
             .is_some_and(|node| node.status.is_responsive())
 }
 
@@ -41,7 +40,7 @@ impl<'a> Backends<'a> {
     /// Returns whether a task on standby keeps its names and connections, because its service has no other backend.
     pub(super) fn is_last_resort(&mut self, task: &Task, network: NetworkId) -> bool {
         let store = self.store;
-        let Some(node) = task.node_id.and_then(|id| store.node(id)) else {
+        let Some(node) = store.node_of(task) else {
             return false;
         };
 

@@ -33,14 +33,7 @@ const LONGEST_HOSTNAME: usize = 64;
 /// set until it is deleted. An orphaned task is not in the set, so that its node deletes the
 /// container when it connects again.
 pub(super) fn is_assigned(task: &Task) -> bool {
-    task.node_id.is_some()
-        && task.status.state >= TaskState::Assigned
-        && task.status.state != TaskState::Orphaned
-}
-
-/// Returns whether the task is running on a node or will run on one.
-pub(super) fn is_alive_on_node(task: &Task) -> bool {
-    is_assigned(task) && !task.status.state.is_terminal()
+    task.node_id.is_some() && task.is_placed() && task.status.state != TaskState::Orphaned
 }
 
 /// Returns a task as its node has to see it. The node may return before the leader has decided about a task on
@@ -214,7 +207,7 @@ pub(super) fn task_endpoint(
     task: &Task,
     network: NetworkId,
 ) -> Option<AssignmentItem> {
-    if !is_alive_on_node(task) {
+    if !task.is_on_node() {
         return None;
     }
 
@@ -232,7 +225,7 @@ pub(super) fn task_endpoint(
 
     let id = task.node_id?;
     let node = store.node(id);
-    let is_given_up = task.desired_state > TaskState::Running;
+    let is_given_up = !task.is_runnable();
     let is_up = node.is_some_and(|node| is_reachable(node));
     let is_last_resort = backends.is_last_resort(task, network);
     let is_wanted =
@@ -251,7 +244,10 @@ pub(super) fn task_endpoint(
         .and_then(|node| hostname(task, node));
     // Nodes of release 485eb5d add the task's address to the virtual address under the name of its service.
     let hostname = hostname.filter(|name| {
-        !is_name_of_service(task, name) || !backends.has_responsive(task.service_id, network)
+        let aliases = task.spec.networks.iter().flat_map(|one| &one.aliases);
+        let mut taken = aliases.map(String::as_str).chain([&*task.service_name]);
+        !taken.any(|taken| taken.eq_ignore_ascii_case(name))
+            || !backends.has_responsive(task.service_id, network)
     });
     let service = store.service(task.service_id);
     let listed_early = is_started
@@ -272,17 +268,11 @@ pub(super) fn task_endpoint(
             .into_iter()
             .chain(hostname)
             .collect(),
-        serving: serving && !is_avoided && !has_exited(task),
+        serving: serving && !is_avoided && task.status.exit_code().is_none(),
         listed_early,
         lost: is_given_up && !is_up && !is_last_resort,
         former_ports: former_ports(store, task, network),
     }))
-}
-
-/// Returns whether the task's program has ended. The task itself ends when its last bytes have arrived.
-fn has_exited(task: &Task) -> bool {
-    let container = task.status.container.as_ref();
-    container.is_some_and(|container| container.exit_code.is_some())
 }
 
 /// Returns the task's ports on the routing mesh that the service now leads to another target, or in another way.
@@ -321,12 +311,6 @@ fn hostname(task: &Task, node: &Node) -> Option<String> {
     let name = values.expand(&task.spec.container.hostname).ok()?;
 
     (1..=LONGEST_HOSTNAME).contains(&name.len()).then_some(name)
-}
-
-fn is_name_of_service(task: &Task, name: &str) -> bool {
-    let aliases = task.spec.networks.iter().flat_map(|one| &one.aliases);
-    let mut names = aliases.map(String::as_str).chain([&*task.service_name]);
-    names.any(|taken| taken.eq_ignore_ascii_case(name))
 }
 
 pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> AssignmentItem {

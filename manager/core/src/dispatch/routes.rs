@@ -11,7 +11,6 @@ use shoal_proto::route::{CertificateRecord, ProxyRecord, Route, RouteRecord};
 use shoal_proto::spec::{Availability, ServiceSpec};
 
 use super::Items;
-use super::record::is_alive_on_node;
 use crate::network::routes::{presented, serves};
 use crate::slot::direction::is_unfinished;
 use crate::store::change::Object;
@@ -88,7 +87,7 @@ fn former_ports(store: &Store, service: &Service) -> BTreeMap<TaskId, Vec<u16>> 
 
     let of_task = |task: &Arc<Task>| {
         let (_, ports) = specs.iter().find(|(spec, _)| **spec == task.spec)?;
-        (ports != present && is_alive_on_node(task)).then(|| (task.id, ports.clone()))
+        (ports != present && task.is_on_node()).then(|| (task.id, ports.clone()))
     };
     store
         .tasks_of_service(service.id)

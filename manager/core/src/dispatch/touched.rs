@@ -106,7 +106,7 @@ impl<'a> Touched<'a> {
         }
 
         let has_same_needs = before.zip(after).is_some_and(|(old, new)| {
-            record::is_alive_on_node(old) == record::is_alive_on_node(new)
+            old.is_on_node() == new.is_on_node()
                 && old.node_id == new.node_id
                 && Arc::ptr_eq(&old.spec, &new.spec)
                 && old.networks == new.networks
@@ -192,9 +192,7 @@ impl<'a> Touched<'a> {
         for node in &self.nodes {
             self.populations.insert(*node);
             let alive = |store: &Store| -> Vec<TaskId> {
-                let tasks = store
-                    .tasks_of_node(*node)
-                    .filter(|task| record::is_alive_on_node(task));
+                let tasks = store.tasks_of_node(*node).filter(|task| task.is_on_node());
                 tasks.map(|task| task.id).collect()
             };
             self.tasks.extend(alive(old));

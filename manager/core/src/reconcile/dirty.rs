@@ -12,7 +12,7 @@ use crate::network::allocator;
 use crate::services::update;
 use crate::slot::drain;
 use crate::slot::restart::is_gone;
-use crate::slot::{is_runnable, is_unplaced};
+use crate::slot::wait::is_unplaced;
 use crate::store::change::{Object, ObjectKey};
 use crate::store::plan::{Due, SlotKey};
 use crate::store::{Event, Store, stack_name};
@@ -242,9 +242,7 @@ impl Dirty {
                 && old.node_id == after.node_id
                 && old.spec_version == after.spec_version
         });
-        if before.is_none_or(|old| old.node_id != after.node_id)
-            || after.status.state < TaskState::Assigned
-        {
+        if before.is_none_or(|old| old.node_id != after.node_id) || !after.is_placed() {
             self.groups.insert(after.service_id);
         }
 
@@ -284,7 +282,7 @@ impl Dirty {
 
         self.capacity |= ended && !same;
         // A full network waits for the address of a stopping task, and takes that of a task that was given up.
-        let wish = |task: &Task| (task.desired_state > TaskState::Running, task.is_on_standby);
+        let wish = |task: &Task| (!task.is_runnable(), task.is_on_standby);
         self.capacity |=
             !after.networks.is_empty() && before.is_some_and(|old| wish(old) != wish(after));
         let waits_for_task = |service: &Service| {
@@ -294,7 +292,7 @@ impl Dirty {
                 || service.spec.mode.is_global() && takes_over && has_failures(service)
                 // An update also fills a slot whose outdated task is not restarted.
                 || (service.spec_version != after.spec_version
-                    && (!is_runnable(after) || allocator::has_former_address(store, service)))
+                    && (!after.is_runnable() || allocator::has_former_address(store, service)))
         };
         let is_moving = after.by_move.is_some() && before.is_none_or(|old| !old.status.can_serve())
             || service.is_some_and(|service| service.is_rebalancing());

@@ -7,7 +7,7 @@ use shoal_proto::object::Node;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{Dirty, Due, Planner, SlotKey, is_up_to_date, plan_all};
+use super::{Dirty, Due, Planner, SlotKey, plan_all};
 use crate::store::change::Change;
 use crate::testing::{World, global, image, replicated};
 
@@ -198,6 +198,10 @@ fn a_plan_wakes_at_its_earliest_timer() {
 
 #[test]
 fn up_to_date_is_the_opposite_of_dirty() {
+    let is_up_to_date = |store: &crate::store::Store, task: &shoal_proto::object::Task| {
+        let service = store.service(task.service_id);
+        service.is_some_and(|service| crate::slot::is_up_to_date(store, task, service))
+    };
     let mut world = World::new(1);
     let web = world.create(replicated("web", 1));
     world.run();

@@ -24,7 +24,7 @@ use crate::report::health::{TaskFault, TaskHealth};
 pub use crate::scheduler::Exclusion;
 use crate::scheduler::exclusions;
 use crate::services::job::Progress;
-use crate::slot::{Slots, is_serving, newest};
+use crate::slot::{Slots, newest};
 use crate::store::Store;
 
 #[derive(Debug)]
@@ -107,7 +107,7 @@ struct Case<'a> {
 /// Returns the summary of a service that is no job. Adds a finding if no other explains missing tasks.
 fn count_tasks(case: Case<'_>, wanted: u64, done: u64, findings: &mut Vec<Finding>) -> String {
     let tasks = case.store.tasks_of_service(case.service.id);
-    let serving = tasks.filter(|task| is_serving(task) && task.status.can_serve());
+    let serving = tasks.filter(|task| task.is_serving() && task.status.can_serve());
     let running = BTreeSet::from_iter(serving.map(|task| task.slot())).len() as u64;
 
     if running + done < wanted && findings.iter().all(Finding::is_note) {

@@ -13,10 +13,10 @@ use shoal_proto::task_state::TaskState;
 
 pub use self::lifecycle::Fact;
 use crate::report::health::{self, Condition};
-use crate::slot::is_alive;
-use crate::slot::restart::{has_ended_by_itself, should_restart};
+use crate::slot::restart::should_restart;
 use crate::store::Event;
 use crate::store::change::Object;
+use crate::store::fate::has_ended_by_itself;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Incident<'a> {
@@ -80,7 +80,7 @@ fn of_task<'a>(old: Option<&Task>, task: &'a Task) -> [Option<Incident<'a>>; 3] 
     let is_changed =
         old.is_none_or(|old| old.status.state != status.state || old.status.error != status.error);
     let is_restarted = has_ended_by_itself(task)
-        && old.is_some_and(is_alive)
+        && old.is_some_and(Task::is_alive)
         && should_restart(task, task.ended_at);
     let has_left = task.data_left_on.is_some() && old.is_none_or(|old| old.data_left_on.is_none());
     [

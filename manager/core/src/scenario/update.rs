@@ -22,7 +22,6 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::slot::is_alive;
 use crate::store::newer::FIRST_LEVEL;
 use crate::testing::{Fate, World, image, port, replicated, with_task};
 
@@ -127,7 +126,7 @@ fn beside_older_managers_the_old_task_stops_before_the_new_one_is_prepared() {
         world.turn();
         for slot in 1..=3 {
             let tasks = world.store.tasks_of_slot(web, slot);
-            let wanted = tasks.filter(|task| is_alive(task)).count();
+            let wanted = tasks.filter(|task| task.is_alive()).count();
             assert!(wanted <= 1, "{}", world.show(web));
         }
     }

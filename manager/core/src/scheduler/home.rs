@@ -16,8 +16,7 @@ use shoal_proto::time::Timestamp;
 
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
-use super::{assign, explain, explain_to, needs_of, place_beside, wake_for_image};
-use crate::slot::predecessor;
+use super::{assign, explain, explain_to, needs_of, node_of_predecessor, wake_for_image};
 use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::draft::Draft;
@@ -186,12 +185,11 @@ fn place(
         return Ok(());
     };
 
-    let old = predecessor(&draft.store, task);
-    if old.is_some_and(|old| old.node_id == Some(node.id))
-        && place_beside(draft, cluster, needs, task)
-    {
+    if node_of_predecessor(&draft.store, cluster, needs, task) == Some(index) {
+        assign(draft, task, cluster.take(index, needs));
         return Ok(());
     }
+
     wake_for_image(draft, cluster);
     Err(reason)
 }

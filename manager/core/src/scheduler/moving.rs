@@ -61,7 +61,7 @@ pub(super) fn judge(
     // A failed move must not leave the tasks down that it has stopped.
     let is_allowed = all_match(&task.spec.placement.constraints, node)
         || setback(first).is_some_and(|last| last.stops > 0);
-    if other.is_some() || is_allowed && may_return(store, task, volumes, now) {
+    if other.is_some() || is_allowed && may_go_back(store, task, volumes, now) {
         return Some(Verdict::Return(other));
     }
     Some(Verdict::Wait(format!(
@@ -78,7 +78,7 @@ fn is_closing(volume: &Volume, is_job: bool) -> bool {
 }
 
 /// A drained node keeps services running whose data is still there, but starts none that were stopped.
-fn may_return(store: &Store, task: &Task, volumes: &[&Arc<Volume>], now: Timestamp) -> bool {
+fn may_go_back(store: &Store, task: &Task, volumes: &[&Arc<Volume>], now: Timestamp) -> bool {
     let node = volumes[0].node;
     let mut users = volumes
         .iter()

@@ -11,7 +11,7 @@ use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::slot::restart::crash_streak;
+use crate::slot::crashes::crash_streak;
 use crate::store::constraint::{self, Constraint};
 use crate::store::{NodeUsage, Store};
 

@@ -18,7 +18,7 @@ use crate::network::allocator::check_support;
 use crate::scheduler::{Arrival, Targets};
 use crate::slot::enforcer::orphan_status;
 use crate::slot::returning;
-use crate::slot::{is_alive, tasks_in};
+use crate::slot::tasks_in;
 use crate::store::Store;
 use crate::store::change::Standby;
 use crate::store::draft::Draft;
@@ -44,9 +44,13 @@ pub(crate) fn reclaim(draft: &mut Draft<'_>, id: NetworkId) -> bool {
                 .or_insert_with(|| check_support(&store, one).is_ok())
         })
     };
+    let is_lost = |task: &Task| {
+        let node = store.node_of(task).filter(|_| !task.is_runnable());
+        node.is_some_and(|node| node.status.state == NodeState::Down)
+    };
     let (on_standby, mut lost): (Vec<_>, Vec<_>) = store
         .tasks_on_network(id)
-        .filter(|task| is_lost(&store, task) && !holds_data(&store, task) && can_drop(task))
+        .filter(|task| is_lost(task) && !holds_data(&store, task) && can_drop(task))
         .partition(|task| task.is_on_standby);
 
     // A task on standby may still be resumed, so it goes last.
@@ -66,12 +70,6 @@ pub(crate) fn reclaim(draft: &mut Draft<'_>, id: NetworkId) -> bool {
         .into_values()
         .for_each(|network| draft.put_network(network));
     !lost.is_empty()
-}
-
-fn is_lost(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    task.desired_state > TaskState::Running
-        && node.is_some_and(|node| node.status.state == NodeState::Down)
 }
 
 /// Returns whether the safety of a volume depends on the report of the task's end.
@@ -129,7 +127,7 @@ fn replaceable<'a>(
     }
 
     let is_waiting = |new: &Arc<Task>| {
-        is_alive(new) && new.status.state == TaskState::New && new.node_id.is_none()
+        new.is_alive() && new.status.state == TaskState::New && new.node_id.is_none()
     };
     tasks.retain(|task| {
         let slot = tasks_in(store, SlotKey::of(task));

@@ -22,7 +22,6 @@ use shoal_proto::requests::NodeCounts;
 use shoal_proto::time::Timestamp;
 
 pub use crate::slot::direction::is_comparing;
-use crate::slot::is_serving;
 use crate::store::Store;
 use scaler::Scaler;
 use trial::Trial;
@@ -86,7 +85,7 @@ impl Observer {
             if scaler.is_due(now) && scaler.counts_requests() {
                 questions.requests.insert(id);
             } else if scaler.is_due(now) {
-                let tasks = store.tasks_of_service(id).filter(|task| is_serving(task));
+                let tasks = store.tasks_of_service(id).filter(|task| task.is_serving());
                 let nodes = tasks.filter_map(|task| task.node_id);
                 questions.task_nodes.extend(nodes);
                 questions.processors.insert(id);

@@ -8,7 +8,7 @@
 //! The budget follows from the phase of each slot (`update/phase.rs`). A moved task keeps its spec.
 
 mod budget;
-pub(crate) mod moves;
+mod moves;
 pub(crate) mod rebalance;
 mod turns;
 
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::Service;
 use shoal_proto::rollout::MoveReason;
+use shoal_proto::task_state::TaskState;
 
 use crate::services::update::{self, SlotState};
 use crate::slot::Slots;
@@ -72,29 +73,34 @@ fn replace_tasks(
     let (urgent, others): (Vec<_>, Vec<_>) = update::queue(draft, service, states)
         .into_iter()
         .partition(|state| {
-            !state.is_serving() || drain::leaving(&draft.store, state.tasks).is_some()
+            !state.slot.is_serving() || drain::leaving(&draft.store, state.slot.tasks).is_some()
         });
 
     for state in urgent {
-        if budget.grant_update(state.key) {
-            update::replace(draft, service, state.key, order);
+        if budget.grant_update(state.slot.key) {
+            update::replace(draft, service, state.slot.key, order);
         }
     }
     for state in states {
-        if let Some(task) = drain::leaving(&draft.store, state.tasks)
-            && budget.grant_move(state.key)
+        if let Some(task) = drain::leaving(&draft.store, state.slot.tasks)
+            && budget.grant_move(state.slot.key)
         {
             moves::begin(draft, service, task, MoveReason::Drain);
         }
     }
     for state in others {
-        if budget.grant_update(state.key) {
-            update::replace(draft, service, state.key, order);
+        if budget.grant_update(state.slot.key) {
+            update::replace(draft, service, state.slot.key, order);
         }
     }
 
     // A stalled move could go on at any moment. It begins again when the budget has room.
-    for key in budget.displaced() {
-        moves::cancel(draft, key);
+    for state in states
+        .iter()
+        .filter(|state| budget.is_displaced(state.slot.key))
+    {
+        if let Some(new) = state.slot.moving() {
+            draft.set_desired(new, TaskState::Shutdown);
+        }
     }
 }

@@ -6,7 +6,8 @@
 //! The start time and the number of slots to change cannot be derived, so they are stored in the
 //! update status of the service. An update therefore survives every change of the leader.
 //!
-//! Differences from Swarm: an old task stops only when its successor has a node (`update/replace.rs`). A new task that is rejected, or that fails again after a restart, counts
+//! Differences from Swarm: an old task stops only when its successor has a node (`orchestrator/step.rs`).
+//! A new task that is rejected, or that fails again after a restart, counts
 //! as a failure. A task that does not reach the state `STARTING` within ten minutes counts as a
 //! failure, too, and does not block the update forever. A task that exits with 0 is no failure if its
 //! restart policy allows that and it has replaced no running task, as with a migration that runs at each deployment.
@@ -25,16 +26,16 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateConfig;
 use shoal_proto::time::Timestamp;
 
+use crate::slot::crashes::CRASH_WINDOW;
 use crate::slot::direction::{hold, is_going_back};
-use crate::slot::restart::CRASH_WINDOW;
-pub(crate) use blocked::{blocked_task, is_blocked};
+pub(crate) use blocked::blocked_task;
 pub(crate) use failure::{deadline, evidence};
 pub(crate) use losses::renew_deadlines;
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};
-pub(crate) use replace::{held_back, make_way, replace, successors};
-pub(crate) use reserve::Reserve;
+pub(crate) use replace::{is_image_proven, lacks_only_address, replace, successors};
+pub(crate) use reserve::reserve;
 pub(crate) use status::{conclude, has_new_failures, judge, keep_delay};
 
 /// Returns whether an update or a rollback has neither completed nor failed. It may be held.

@@ -21,7 +21,6 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::move_order;
-use crate::slot::is_serving;
 use crate::slot::restart::{STOP_TIMEOUT, grace, is_gone, should_restart};
 use crate::store::Store;
 use crate::store::draft::Draft;
@@ -46,20 +45,20 @@ pub(crate) fn of_node(store: &Store, id: NodeId) -> Option<Drain> {
 
 /// Returns whether the node of `task` is drained, and lets the task run on for now.
 pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
+    let spec = store.service(task.service_id).map(|service| &service.spec);
+    let is_job = spec.is_some_and(|spec| spec.mode.is_job());
     if let Some(node) = task.node_id
         && stays_with_data(store, task)
-        && !(keeps_volumes(store, node) && is_of_job(store, task))
+        && !(keeps_volumes(store, node) && is_job)
     {
         return !is_time_up(store, node, now);
     }
 
     let drain = task.node_id.and_then(|id| of_node(store, id));
-    if let Some(drain) = drain
-        && is_of_job(store, task)
-    {
+    if let Some(drain) = drain.filter(|_| is_job) {
         return task.desired_state == TaskState::Running && now < drain.end();
     }
-    let Some(drain) = drain.filter(|_| is_serving(task)) else {
+    let Some(drain) = drain.filter(|_| task.is_serving()) else {
         return false;
     };
     if let Some(node) = task.slot().node() {
@@ -81,12 +80,6 @@ fn waits_for_moves(store: &Store, node: NodeId, now: Timestamp) -> bool {
             || store.volumes_on(node).any(|volume| volume.moving.is_some()))
 }
 
-fn is_of_job(store: &Store, task: &Task) -> bool {
-    store
-        .service(task.service_id)
-        .is_some_and(|service| service.spec.mode.is_job())
-}
-
 /// Returns whether all nodes are drained.
 pub(crate) fn is_total(store: &Store) -> bool {
     store
@@ -96,16 +89,15 @@ pub(crate) fn is_total(store: &Store) -> bool {
 
 /// Returns the tasks that a node has received, and whose end it has not reported.
 fn present(store: &Store, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-    let states = TaskState::Assigned..=TaskState::Running;
-    store
-        .tasks_of_node(node)
-        .filter(move |task| states.contains(&task.status.state))
+    store.tasks_of_node(node).filter(|task| task.is_on_node())
 }
 
 /// Returns the time by which the replicated tasks and the jobs of a node must have ended; `None` if they all have.
 fn last_stop(store: &Store, node: NodeId, drain: Drain) -> Option<Timestamp> {
-    let first =
-        present(store, node).filter(|task| task.slot().node().is_none() || is_of_job(store, task));
+    let first = present(store, node).filter(|task| {
+        let service = store.service(task.service_id);
+        task.slot().node().is_none() || service.is_some_and(|service| service.spec.mode.is_job())
+    });
     let longest = first
         .map(|task| grace(task).saturating_add(task.stop_delay()))
         .max()?;
@@ -115,7 +107,7 @@ fn last_stop(store: &Store, node: NodeId, drain: Drain) -> Option<Timestamp> {
 /// Returns the task of a slot that has to move off a drained node, without volumes.
 pub(crate) fn leaving<'a>(store: &Store, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     slot.iter()
-        .filter(|task| is_serving(task) && task.slot().node().is_none())
+        .filter(|task| task.is_serving() && task.slot().node().is_none())
         .filter(|task| task.node_id.and_then(|id| of_node(store, id)).is_some())
         .find(|task| !stays_with_data(store, task))
 }
@@ -132,7 +124,7 @@ pub(crate) fn watch(draft: &mut Draft<'_>, node: NodeId) -> Vec<ServiceId> {
     }
 
     present(&draft.store, node)
-        .filter(|task| is_serving(task) && task.slot().node().is_none())
+        .filter(|task| task.is_serving() && task.slot().node().is_none())
         .map(|task| task.service_id)
         .collect()
 }

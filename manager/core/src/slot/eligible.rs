@@ -6,7 +6,7 @@ use shoal_proto::object::{Node, Service};
 use shoal_proto::spec::{Availability, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
-use super::{Freshness, is_serving};
+use super::Freshness;
 use crate::slot::restart::is_gone;
 use crate::store::Store;
 use crate::store::constraint::{self, Constraint};
@@ -77,7 +77,7 @@ impl Eligible {
 pub(crate) fn runs_somewhere(store: &Store, service: &Arc<Service>) -> bool {
     let mut freshness = Freshness::new(service);
     store.tasks_of_service(service.id).any(|task| {
-        (is_serving(task) || task.status.state == TaskState::Complete)
+        (task.is_serving() || task.status.state == TaskState::Complete)
             && !freshness.is_dirty(store, task)
     })
 }

@@ -17,8 +17,8 @@ use shoal_proto::object::{Node, Task, TaskStatus, UpdateState};
 use shoal_proto::spec::{Availability, ResourceAmount, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
+use crate::slot::predecessor;
 use crate::slot::restart::is_gone;
-use crate::slot::{is_alive, predecessor};
 use crate::store::change::TaskPatch;
 use crate::store::constraint::{self, Constraint};
 use crate::store::draft::Draft;
@@ -84,7 +84,7 @@ fn enforce_on(
     let mut tasks: Vec<Arc<Task>> = draft
         .store
         .tasks_of_node(id)
-        .filter(|task| is_alive(task) && task.status.state >= TaskState::Assigned)
+        .filter(|task| task.is_alive() && task.is_placed())
         // A prepared task takes over the resources of its predecessor.
         .filter(|task| predecessor(&draft.store, task).is_none_or(|old| old.node_id != Some(id)))
         .cloned()
@@ -219,8 +219,7 @@ pub(crate) fn orphan_on_networks(draft: &mut Draft<'_>, removed: &[NetworkId]) {
     for network in removed {
         let is_lost = |task: &&Arc<Task>| {
             let node = task.node_id.map(|id| draft.store.node(id));
-            task.desired_state > TaskState::Running
-                && node.is_some_and(|node| is_gone(node.map(AsRef::as_ref)))
+            !task.is_runnable() && node.is_some_and(|node| is_gone(node.map(AsRef::as_ref)))
         };
         let lost = draft.store.tasks_on_network(*network).filter(is_lost);
         let lost = lost.map(|task| (task.id, orphan_status(task, reason, draft.now)));

@@ -35,17 +35,6 @@ impl Freshness {
         }
     }
 
-    /// Returns the selected tasks of a slot in two lists: those that have to be replaced, and the others.
-    pub(crate) fn split<'a>(
-        &mut self,
-        store: &Store,
-        slot: &'a [Arc<Task>],
-        select: fn(&Task) -> bool,
-    ) -> (Vec<&'a Arc<Task>>, Vec<&'a Arc<Task>>) {
-        let selected = slot.iter().filter(|task| select(task));
-        selected.partition(|task| self.is_dirty(store, task))
-    }
-
     /// Returns whether the task has to be replaced, as Swarm's `IsTaskDirty` does. Every change of
     /// the task spec or the service's endpoint counts. A change of the placement counts only if the
     /// task's node does not satisfy the new placement.
@@ -66,10 +55,15 @@ impl Freshness {
                 || suits_node(store, task, &task.spec)
                     && !suits_node(store, task, &service.spec.task);
         }
+        let lacks_mesh = || {
+            let mesh = store.ingress_network().map(|mesh| mesh.id);
+            let mut networks = task.networks.iter();
+            task.status.state > TaskState::New && networks.all(|one| Some(one.network) != mesh)
+        };
         if difference == Difference::Substantial
             || task.endpoint_mode != service.spec.endpoint.mode
             || task.ports != service.endpoint.ports
-            || !service.spec.routes.is_empty() && lacks_mesh(store, task)
+            || !service.spec.routes.is_empty() && lacks_mesh()
         {
             return true;
         }
@@ -80,8 +74,7 @@ impl Freshness {
         }
 
         // The task of a global service has its node from the start, and waits for ever if its own spec excludes that.
-        let is_stuck =
-            task.status.state < TaskState::Assigned && !suits_node(store, task, &task.spec);
+        let is_stuck = !task.is_placed() && !suits_node(store, task, &task.spec);
         difference == Difference::PlacementOnly
             && (is_stuck || !suits_node(store, task, &service.spec.task))
     }
@@ -89,7 +82,7 @@ impl Freshness {
 
 /// Returns whether the task has a node, and this node satisfies the placement of `spec`.
 fn suits_node(store: &Store, task: &Task, spec: &TaskSpec) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
+    let node = store.node_of(task);
     node.is_some_and(|node| {
         constraint::all_match(&spec.placement.constraints, node)
             && constraint::platform_fits(&spec.placement.platforms, node)
@@ -103,12 +96,6 @@ pub fn is_up_to_date(store: &Store, task: &Task, service: &Arc<Service>) -> bool
         return service.job.counts(task);
     }
     !Freshness::new(service).is_dirty(store, task)
-}
-
-/// Returns whether a task has got its addresses, but none on the routing mesh.
-fn lacks_mesh(store: &Store, task: &Task) -> bool {
-    let mesh = store.ingress_network().map(|mesh| mesh.id);
-    task.status.state > TaskState::New && task.networks.iter().all(|one| Some(one.network) != mesh)
 }
 
 fn difference(old: &Arc<TaskSpec>, new: &Arc<TaskSpec>) -> Difference {

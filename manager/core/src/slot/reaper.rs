@@ -11,11 +11,12 @@ use shoal_proto::spec::ClusterSpec;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::slot::restart::{has_ended_by_itself, may_run};
-use crate::slot::{began, is_finished, last_on_full_disk, newest};
+use crate::slot::restart::may_run;
+use crate::slot::{finished, last_on_full_disk};
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
 use crate::store::draft::Draft;
+use crate::store::fate::{began, has_ended_by_itself};
 use crate::store::plan::{Due, SlotKey};
 
 /// Time for which the last task of a slot stays after its start, however short the history is.
@@ -23,9 +24,9 @@ const READING: Duration = Duration::from_secs(3);
 
 /// Returns whether the task is to be stopped and either has terminated or never reached a node.
 pub(crate) fn is_over(task: &Task) -> bool {
-    task.desired_state > TaskState::Running
+    !task.is_runnable()
         && !task.is_on_standby
-        && (task.status.state.is_terminal() || task.status.state < TaskState::Assigned)
+        && (task.status.state.is_terminal() || !task.is_placed())
 }
 
 /// Returns the time by which followers of the service's log have opened the log of a task that ended by itself.
@@ -63,8 +64,7 @@ pub(crate) fn reap_slot(
     let mut kept = slot.len() as u64;
     let mut history: Vec<&Arc<Task>> = Vec::new();
     for task in slot.iter().filter(|task| is_over(task)) {
-        let unseen =
-            task.desired_state == TaskState::Remove || task.status.state < TaskState::Assigned;
+        let unseen = task.desired_state == TaskState::Remove || !task.is_placed();
         if unseen || node_is_gone {
             delete(draft, task);
             kept -= 1;
@@ -81,8 +81,7 @@ pub(crate) fn reap_slot(
 
     let mut evidence = needed(draft.now);
     // Without its last task, a finished slot would look new and be filled again.
-    let last = newest(slot).filter(|_| is_finished(slot, draft.now));
-    evidence.extend(last.map(|task| task.id));
+    evidence.extend(finished(slot, draft.now).map(|task| task.id));
     evidence.extend(last_on_full_disk(&draft.store, slot).map(|task| task.id));
     if let Some(task) = history.last()
         && let Some(end) = end_of_reading(task).filter(|end| *end > draft.now)
@@ -108,7 +107,7 @@ pub(crate) fn finish_deletion(draft: &mut Draft<'_>, service: &Service) {
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id).cloned().collect();
     let mut left = waits;
     for task in &tasks {
-        if task.status.state.is_terminal() || task.status.state < TaskState::Assigned {
+        if task.status.state.is_terminal() || !task.is_placed() {
             delete(draft, task);
         } else if !waits {
             draft.set_desired(task, TaskState::Remove);

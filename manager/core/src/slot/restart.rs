@@ -16,15 +16,15 @@ use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use crate::slot::crashes::{CRASH_WINDOW, crash_streak};
 use crate::slot::direction::order;
 use crate::store::Store;
 use crate::store::change::{NewTask, Source};
 use crate::store::draft::Draft;
+use crate::store::fate::{Fate, has_ended_by_itself};
 use crate::store::plan::{Due, SlotKey};
 use crate::volumes::moves::stays_with_data;
 
-/// A task that fails within this time after its start counts as crashed.
-pub(crate) const CRASH_WINDOW: Duration = Duration::from_secs(10);
 /// Longest restart delay, unless the restart policy itself demands a longer one.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// Initial delay for a crashing task whose policy has no delay; it doubles with every crash.
@@ -40,10 +40,9 @@ pub(crate) fn is_gone(node: Option<&Node>) -> bool {
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
-/// Returns whether a task has not ended, and is on a node that may still run it.
+/// Returns whether a task is on a node that may still run it.
 pub(crate) fn may_run(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    !task.status.state.is_terminal() && !is_gone(node.map(Arc::as_ref))
+    task.is_on_node() && !is_gone(store.node_of(task))
 }
 
 pub(crate) fn policy(task: &Task) -> RestartPolicy {
@@ -69,14 +68,6 @@ fn end(task: &Task, now: Timestamp) -> Timestamp {
     }
 }
 
-/// Returns whether `task` has terminated although nobody stopped it, and its machine kept running.
-pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
-    matches!(
-        task.status.state,
-        TaskState::Complete | TaskState::Failed | TaskState::Rejected
-    ) && !task.status.is_interrupted
-}
-
 /// Returns whether the restart policy asks for a replacement of a task that terminated or lost its
 /// node.
 pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
@@ -91,26 +82,6 @@ pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
     policy.max_attempts == 0
         || !has_ended_by_itself(task)
         || attempts(&task.restart, &policy, end(task, now)).0 < policy.max_attempts
-}
-
-/// Returns whether the task failed before it was running or soon afterwards. A missing image is no crash:
-/// the scheduler decides when it is looked for again.
-fn crashed(task: &Task) -> bool {
-    let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-    failed
-        && !task.status.is_interrupted
-        && !task.status.lacks_image()
-        && (task.running_since == Timestamp::ZERO
-            || task.ended_at.since(task.running_since) <= CRASH_WINDOW)
-}
-
-/// Returns the number of crashes in a row that end with this task.
-pub(crate) fn crash_streak(task: &Task) -> u32 {
-    if crashed(task) {
-        task.restart.crash_streak.saturating_add(1)
-    } else {
-        0
-    }
 }
 
 /// Returns the delay before the next start of a task after `crash_streak` crashes in a row.
@@ -209,14 +180,6 @@ pub(crate) enum Replacement {
     Update,
 }
 
-/// Returns whether a drain stops a sound task only until its volumes are in reach again. That is no restart.
-fn is_suspended(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    !task.status.state.is_terminal()
-        && !is_gone(node.map(Arc::as_ref))
-        && stays_with_data(store, task)
-}
-
 /// Stops a runnable task that terminated or lost its node, and creates its replacement.
 pub(crate) fn restart(
     draft: &mut Draft<'_>,
@@ -224,9 +187,9 @@ pub(crate) fn restart(
     task: &Task,
     replacement: Replacement,
 ) {
-    let lost = !task.status.state.is_terminal()
-        || task.status.state == TaskState::Orphaned
-        || task.status.is_interrupted;
+    let lost = matches!(Fate::of(task), None | Some(Fate::Interrupted));
+    // A drain stops a sound task only until its volumes are in reach again. That is no restart.
+    let is_suspended = may_run(&draft.store, task) && stays_with_data(&draft.store, task);
     if !(lost && Flaw::DoubledTasks.is_planted()) {
         draft.set_desired(task, TaskState::Shutdown);
     }
@@ -237,7 +200,7 @@ pub(crate) fn restart(
             (RestartTrack::default(), Duration::ZERO, String::new()),
         ),
         Replacement::Restart { by_update, source }
-            if should_restart(task, draft.now) || is_suspended(&draft.store, task) =>
+            if should_restart(task, draft.now) || is_suspended =>
         {
             (by_update, source, follow(task, lost, draft.now))
         }
@@ -292,29 +255,25 @@ pub(crate) fn in_the_way<'a>(
         .iter()
         .filter(|task| may_overlap && task.running_since != Timestamp::ZERO);
     let last = ran.map(|task| task.meta.created_at).max();
+    // An update has created such a task beside a running one, and has stopped it before it ran.
+    let is_abandoned = move |task: &Task| {
+        let created = task.meta.created_at;
+        let ran_beside = |other: &Arc<Task>| {
+            let has_ended = other.status.state.is_terminal() && other.ended_at <= created;
+            !other.running_since.is_zero() && other.running_since <= created && !has_ended
+        };
+        task.by_update
+            && task.desired_state == TaskState::Shutdown
+            && task.running_since.is_zero()
+            && slot.iter().any(ran_beside)
+    };
     slot.iter().filter(move |task| {
-        let is_stopping = task.desired_state > TaskState::Running
-            && task.status.state >= TaskState::Assigned
-            && !task.status.state.is_terminal();
-        is_stopping
-            && !(starts_first && is_abandoned(task, slot))
+        !task.is_runnable()
+            && may_run(store, task)
+            && !(starts_first && is_abandoned(task))
             && last.is_none_or(|last| last <= task.meta.created_at)
             && (task.desired_state != TaskState::Remove || task.spec.container.writes_data())
-            && !is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))
     })
-}
-
-/// Returns whether an update has created the task beside a running one, and it was stopped before it was running.
-fn is_abandoned(task: &Task, slot: &[Arc<Task>]) -> bool {
-    let created = task.meta.created_at;
-    let ran_beside = |other: &Arc<Task>| {
-        let has_ended = other.status.state.is_terminal() && other.ended_at <= created;
-        other.running_since != Timestamp::ZERO && other.running_since <= created && !has_ended
-    };
-    task.by_update
-        && task.desired_state == TaskState::Shutdown
-        && task.running_since == Timestamp::ZERO
-        && slot.iter().any(ran_beside)
 }
 
 /// Returns the time that the container of a task gets for its stop.
@@ -325,18 +284,18 @@ pub(crate) fn grace(task: &Task) -> Duration {
         .unwrap_or(DEFAULT_GRACE)
 }
 
-/// Starts the prepared tasks of a slot when their delay has passed and their predecessors have
+/// Starts the prepared ones among these tasks of a slot when their delay has passed and their predecessors have
 /// stopped.
-pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
+pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>], tasks: &[&Arc<Task>]) {
     let blockers: Vec<Duration> = in_the_way(&draft.store, slot)
         .map(|task| grace(task).saturating_add(task.stop_delay()))
         .collect();
-    for task in slot
+    for task in tasks
         .iter()
         .filter(|task| task.desired_state == TaskState::Ready && !task.status.state.is_terminal())
     {
         // After a long wait for a node, the limit below would be over at once. The placement renews it.
-        if task.by_update && task.status.state < TaskState::Assigned && !blockers.is_empty() {
+        if task.by_update && !task.is_placed() && !blockers.is_empty() {
             continue;
         }
         let stopped_by = match blockers.iter().max() {

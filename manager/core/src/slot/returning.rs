@@ -16,13 +16,14 @@ use std::time::Duration;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState, Task, UpdateState};
+use shoal_proto::object::{NodeState, Task, UpdateState};
 use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;
 use crate::slot::reaper;
-use crate::slot::{is_alive, is_runnable, is_up_to_date, tasks_in};
+use crate::slot::{is_up_to_date, tasks_in};
 use crate::store::Store;
 use crate::store::change::Standby;
 use crate::store::draft::Draft;
@@ -40,11 +41,17 @@ pub(crate) fn review(draft: &mut Draft<'_>, id: NodeId) {
         return;
     }
 
-    let node = draft.store.node(id).cloned();
-    let lost = node.filter(|node| node.status.state != NodeState::Ready);
-    let is_concerned = |task: &&Arc<Task>| {
-        task.is_on_standby || lost.as_ref().is_some_and(|node| may_be_running(node, task))
+    let lost = draft.store.node(id).map(|node| node.status.clone());
+    let lost = lost.filter(|status| status.state != NodeState::Ready);
+    // A silent node may have started a task without a report. A node that has announced its shutdown has not.
+    let may_be_running = |task: &Task| match &lost {
+        Some(node) if node.state == NodeState::Down && node.silent => {
+            task.desired_state == TaskState::Running && task.is_on_node()
+        }
+        Some(node) => node.state == NodeState::Down && task.is_serving(),
+        None => false,
     };
+    let is_concerned = |task: &&Arc<Task>| task.is_on_standby || may_be_running(task);
     let tasks = Vec::from_iter(draft.store.tasks_of_node(id).filter(is_concerned).cloned());
     for task in tasks {
         let slot = tasks_in(&draft.store, SlotKey::of(&task));
@@ -58,21 +65,9 @@ pub(crate) fn review(draft: &mut Draft<'_>, id: NodeId) {
     }
 }
 
-/// A silent node may have started a task without a report. A node that has announced its shutdown has not.
-fn may_be_running(node: &Node, task: &Task) -> bool {
-    let least = if node.status.silent {
-        TaskState::Assigned
-    } else {
-        TaskState::Running
-    };
-    node.status.state == NodeState::Down
-        && task.desired_state == TaskState::Running
-        && (least..=TaskState::Running).contains(&task.status.state)
-}
-
 /// Returns whether the loss of its node is the only reason to stop a task.
 fn may_return(store: &Store, task: &Task, slot: &[Arc<Task>]) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
+    let node = store.node_of(task);
     let (Some(node), Some(service)) = (node, store.service(task.service_id)) else {
         return false;
     };
@@ -101,7 +96,7 @@ fn may_return(store: &Store, task: &Task, slot: &[Arc<Task>]) -> bool {
 /// history, because only its newest task shows that a slot is finished.
 fn resume(draft: &mut Draft<'_>, task: &Task, slot: &[Arc<Task>]) {
     for other in slot.iter().filter(|other| !other.is_on_standby) {
-        let was_replacement = !is_runnable(other)
+        let was_replacement = !other.is_runnable()
             && other.meta.created_at > task.meta.created_at
             && other.running_since.is_zero()
             && other.by_move.is_none()
@@ -113,41 +108,47 @@ fn resume(draft: &mut Draft<'_>, task: &Task, slot: &[Arc<Task>]) {
     draft.set_standby(task, Standby::Resume);
 }
 
-/// Gives up the slot's tasks on standby if their replacement can start. Returns whether it has to wait longer.
-pub(crate) fn holds_slot(draft: &mut Draft<'_>, slot: &[Arc<Task>]) -> bool {
-    let mut holds = false;
+/// Gives up the slot's tasks on standby whose replacement can start. Returns the others, for which it has to wait.
+pub(crate) fn give_up_replaced<'a>(
+    draft: &mut Draft<'_>,
+    slot: &'a [Arc<Task>],
+) -> Vec<&'a Arc<Task>> {
+    let mut awaited = Vec::new();
     for task in slot.iter().filter(|task| task.is_on_standby) {
-        if may_return(&draft.store, task, slot) && !is_replaceable(draft, task, slot) {
-            holds = true;
-        } else {
+        let start = replacement_start(draft, task, slot);
+        if !may_return(&draft.store, task, slot) || start.is_some_and(|start| start <= draft.now) {
             draft.set_standby(task, Standby::GiveUp);
+            continue;
+        }
+
+        awaited.push(task);
+        if let Some(start) = start {
+            draft.wake(Due::Slot(SlotKey::of(task)), start);
         }
     }
-    holds
+
+    awaited
 }
 
 /// Returns the time from which the silence of a node cannot be the fault of the managers.
-pub(crate) fn end_of_cut_off(draft: &Draft<'_>) -> shoal_proto::time::Timestamp {
+pub(crate) fn end_of_cut_off(draft: &Draft<'_>) -> Timestamp {
     draft.cut_off_at().after(RETURN)
 }
 
-fn is_replaceable(draft: &mut Draft<'_>, task: &Task, slot: &[Arc<Task>]) -> bool {
+/// Returns `None` until a responsive node has prepared the replacement of `task`.
+fn replacement_start(draft: &Draft<'_>, task: &Task, slot: &[Arc<Task>]) -> Option<Timestamp> {
     let is_silent = |task: &Task| {
-        let node = task.node_id.and_then(|id| draft.store.node(id));
-        node.is_some_and(|node| node.status.silent)
+        draft
+            .store
+            .node_of(task)
+            .is_some_and(|node| node.status.silent)
     };
-    let is_prepared =
-        |new: &&Arc<Task>| is_alive(new) && new.status.state >= TaskState::Ready && !is_silent(new);
-    let Some(replacement) = slot.iter().find(is_prepared) else {
-        return false;
+    let is_prepared = |new: &&Arc<Task>| {
+        new.is_alive() && new.status.state >= TaskState::Ready && !is_silent(new)
     };
-
-    let mut start = replacement.not_before;
-    if is_silent(task) {
-        start = start.max(end_of_cut_off(draft));
-    }
-    if start > draft.now {
-        draft.wake(Due::Slot(SlotKey::of(task)), start);
-    }
-    start <= draft.now
+    let start = slot.iter().find(is_prepared)?.not_before;
+    Some(match is_silent(task) {
+        true => start.max(end_of_cut_off(draft)),
+        false => start,
+    })
 }

@@ -11,15 +11,16 @@ use std::sync::Arc;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::{PortConfig, TaskSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{Freshness, has_taken_over, is_alive};
+use super::Freshness;
+use super::crashes::is_steady;
 use crate::cluster::privileges::check_task;
 use crate::network::allocator::uses_ingress;
 use crate::slot::direction::{canaries, has_failed, is_paused, withholds_spec};
 use crate::store::Store;
 use crate::store::change::Source;
+use crate::store::fate::may_have_run;
 
 impl Source {
     /// Returns the source for new slots. [`Source::for_slot`] adapts it to a slot that has had tasks.
@@ -34,7 +35,7 @@ impl Source {
         let mut freshness = Freshness::new(service);
         let tasks = store.tasks_of_service(service.id);
         let old = Vec::from_iter(tasks.filter(|task| freshness.is_dirty(store, task)));
-        let alive = old.iter().filter(|task| is_alive(task));
+        let alive = old.iter().filter(|task| task.is_alive());
         // All old tasks may have ended, for example with their nodes.
         let previous = service.previous_spec.as_ref().map(|spec| &spec.task);
         let ended = old.iter().filter(|task| Some(&task.spec) == previous);
@@ -85,15 +86,20 @@ impl Source {
     }
 }
 
-/// A program can migrate its data and end before its task counts as running.
-fn may_have_run(task: &Task) -> bool {
-    let container = task.status.container.as_ref();
-    !task.running_since.is_zero()
-        || matches!(
-            task.status.state,
-            TaskState::Starting | TaskState::Complete | TaskState::Failed
-        )
-        || container.is_some_and(|container| container.exit_code.is_some())
+/// Returns whether all slots have run the current spec for longer than its monitoring period, and need no promotion.
+/// An update that failed only once may have stayed paused for months in this state.
+pub(crate) fn has_taken_over(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
+    let monitor = service.spec.update.clone().unwrap_or_default().monitor;
+    let mut freshness = Freshness::new(service);
+    let tasks = store.tasks_of_service(service.id);
+    let mut runnable = tasks.filter(|task| task.is_runnable()).peekable();
+    canaries(service).is_none()
+        && runnable.peek().is_some()
+        && runnable.all(|task| {
+            is_steady(task, now)
+                && now.since(task.running_since) > monitor
+                && !freshness.is_dirty(store, task)
+        })
 }
 
 fn has_usable_proven_spec(store: &Store, service: &Service) -> bool {

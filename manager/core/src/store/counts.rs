@@ -76,9 +76,7 @@ fn is_notable(task: &Task) -> bool {
 }
 
 fn is_hindered(task: &Task) -> bool {
-    !task.status.error.is_empty()
-        && task.status.state < TaskState::Running
-        && task.desired_state <= TaskState::Running
+    !task.status.error.is_empty() && task.status.state < TaskState::Running && task.is_runnable()
 }
 
 impl Counts {
@@ -99,7 +97,7 @@ impl Counts {
 
         let wanted = |task: &Task| {
             let node = task.slot().node()?;
-            (task.desired_state <= TaskState::Running).then_some((task.service_id, node))
+            (task.is_runnable()).then_some((task.service_id, node))
         };
         let (emptied, entered) = self
             .wanted_on
@@ -229,7 +227,7 @@ pub(super) fn check(store: &Store) {
 
         let nodes: OrdSet<NodeId> = store
             .tasks_of_service(id)
-            .filter(|task| task.desired_state <= TaskState::Running)
+            .filter(|task| task.is_runnable())
             .filter_map(|task| task.slot().node())
             .collect();
         assert_eq!(store.wanted_nodes(id), nodes.len() as u64);

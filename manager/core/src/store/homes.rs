@@ -15,6 +15,7 @@ use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
 use super::Store;
+use crate::store::fate::has_run;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
@@ -23,11 +24,6 @@ pub struct Home {
     pub node_name: Arc<str>,
     /// Version of the store at which scaling removed the slot; `None` while the slot exists.
     pub vacated: Option<u64>,
-}
-
-/// A task that never became healthy has no data that would be worth a tie to its node.
-pub(super) fn has_run(task: &Task) -> bool {
-    !task.running_since.is_zero() || task.status.state == TaskState::Complete
 }
 
 /// Returns whether both tasks of a slot write to one local volume.
@@ -81,9 +77,8 @@ impl Store {
 
         // A replaced task on a node that was lost may report its start late. The slot has moved on by then.
         let key = (after.service_id, after.slot);
-        let is_current = after.desired_state <= TaskState::Running
-            || after.is_on_standby
-            || !self.homes.contains_key(&key);
+        let is_current =
+            after.is_runnable() || after.is_on_standby || !self.homes.contains_key(&key);
         if is_current && has_run(after) && !before.is_some_and(has_run) {
             self.set_home(after);
         }
@@ -97,7 +92,7 @@ impl Store {
             self.homes.remove(&key);
         }
         if after.desired_state == TaskState::Remove
-            && before.is_some_and(|old| old.desired_state <= TaskState::Running)
+            && before.is_some_and(|old| old.is_runnable())
             && let Some(home) = self.homes.get_mut(&key)
         {
             home.vacated = Some(self.version);
@@ -121,13 +116,7 @@ impl Store {
             .tasks()
             .filter(|task| has_run(task) && task.spec.container.has_local_volumes());
         let mut tasks: Vec<Arc<Task>> = tasks.cloned().collect();
-        tasks.sort_by_key(|task| {
-            (
-                task.desired_state <= TaskState::Running,
-                task.meta.created_at,
-                task.id,
-            )
-        });
+        tasks.sort_by_key(|task| (task.is_runnable(), task.meta.created_at, task.id));
         for task in tasks {
             self.set_home(&task);
         }

@@ -65,18 +65,14 @@ pub(crate) struct Index {
 
 /// Returns the node whose resources the task uses.
 fn occupied_node(task: &Task) -> Option<NodeId> {
-    let occupies = task.status.state >= TaskState::Assigned && !task.status.state.is_terminal();
+    let occupies = task.is_on_node();
     task.node_id.filter(|_| occupies)
-}
-
-fn is_active(task: &Task) -> bool {
-    task.desired_state <= TaskState::Running
 }
 
 /// Returns `Some(true)` if the task waits for addresses, `Some(false)` if it waits for a node, and
 /// `None` if it waits for neither.
 fn queue(task: &Task) -> Option<bool> {
-    let waits = task.status.state < TaskState::Assigned && task.desired_state <= TaskState::Running;
+    let waits = !task.is_placed() && task.is_runnable();
     waits.then_some(task.status.state == TaskState::New)
 }
 
@@ -120,7 +116,7 @@ impl Index {
             self.leave_queue(old);
             self.enter_queue(new);
         }
-        if (occupied_node(old), is_active(old)) != (occupied_node(new), is_active(new)) {
+        if (occupied_node(old), old.is_runnable()) != (occupied_node(new), new.is_runnable()) {
             self.vacate(old);
             self.occupy(new);
         }
@@ -210,8 +206,8 @@ impl Index {
         let Some(node) = occupied_node(task) else {
             return;
         };
-        Arc::make_mut(self.usage.entry(node).or_default()).add(task, is_active(task));
-        if is_active(task) {
+        Arc::make_mut(self.usage.entry(node).or_default()).add(task, task.is_runnable());
+        if task.is_runnable() {
             self.placement
                 .entry((task.service_id, node))
                 .or_default()
@@ -225,12 +221,12 @@ impl Index {
         };
         if let Some(usage) = self.usage.get_mut(&node) {
             let usage = Arc::make_mut(usage);
-            usage.remove(task, is_active(task));
+            usage.remove(task, task.is_runnable());
             if usage.tasks == 0 {
                 self.usage.remove(&node);
             }
         }
-        if is_active(task) {
+        if task.is_runnable() {
             self.change_placement(task.service_id, node, |count| count.active -= 1);
         }
     }

@@ -181,7 +181,7 @@ impl Wait<'_> {
 
 /// Returns the reason why a task that has not started waits for a volume. Moves and a lack of room are not among them.
 pub fn wait_of<'a>(store: &'a Store, task: &Task) -> Option<Wait<'a>> {
-    if task.status.state >= TaskState::Starting || task.desired_state > TaskState::Running {
+    if task.status.state >= TaskState::Starting || !task.is_runnable() {
         return None;
     }
     wait_for(store, task, &store.ties(task))

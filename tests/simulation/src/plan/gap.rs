@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
-use shoal_manager_core::reconcile::is_up_to_date;
+use shoal_manager_core::slot::is_up_to_date;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::run::Run;
@@ -47,9 +46,10 @@ impl Run {
     fn census(&self) -> Result<Census, String> {
         let store = self.leader()?.manager().ok_or("no manager leads")?.local();
         // The last repair of a service may not have reached its tasks yet.
-        let wanted = store
-            .tasks()
-            .filter(|task| task.desired_state <= TaskState::Running && is_up_to_date(&store, task));
+        let wanted = store.services().flat_map(|service| {
+            let tasks = store.tasks_of_service(service.id);
+            tasks.filter(|task| task.is_runnable() && is_up_to_date(&store, task, service))
+        });
         let nodes = store.nodes().map(|node| (node.id, node.status.since));
         Ok((wanted.map(|task| task.id).collect(), nodes.collect()))
     }

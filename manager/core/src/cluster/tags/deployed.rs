@@ -40,8 +40,7 @@ impl Deployed {
             None => {
                 let others =
                     tasks().filter(|one| one.spec.container.image != current.container.image);
-                let running = others
-                    .filter(|one| one.desired_state <= TaskState::Running && has_image(store, one));
+                let running = others.filter(|one| one.is_runnable() && has_image(store, one));
                 let tagged = running
                     .filter_map(|one| Some((one, tag.digest_in(&one.spec.container.image)?)));
                 let (task, digest) = tagged.max_by_key(|(one, _)| one.meta.created_at)?;
@@ -84,7 +83,7 @@ impl Deployed {
 
 /// Returns whether a task has a container on a node that is not down.
 fn has_image(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
+    let node = store.node_of(task);
     let is_there = node.is_some_and(|node| node.status.state != NodeState::Down);
     is_there && (TaskState::Ready..=TaskState::Running).contains(&task.status.state)
 }

@@ -15,12 +15,11 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::reconcile::{Dirty, plan_all};
 use crate::services::update::blocked_task;
-use crate::slot::{is_runnable, is_up_to_date};
+use crate::slot::is_up_to_date;
 use crate::store::Store;
 use crate::store::change::{Change, Object, ObjectKey};
 
@@ -107,7 +106,7 @@ fn waiting_updates(
 ) -> Result<Vec<String>, Failure> {
     let is_outdated = |service: &&Arc<Service>| {
         let mut tasks = after.tasks_of_service(service.id);
-        tasks.any(|task| is_runnable(task) && !is_up_to_date(after, task, service))
+        tasks.any(|task| task.is_runnable() && !is_up_to_date(after, task, service))
     };
     let updated = Vec::from_iter(services.iter().filter(is_outdated).cloned());
     if updated.is_empty() {
@@ -146,7 +145,7 @@ fn omit_tasks(
 ) -> Result<BTreeMap<ServiceId, u64>, Failure> {
     let missing = |service: &Service| {
         let tasks = store.tasks_of_service(service.id);
-        let present = tasks.filter(|task| is_runnable(task)).count() as u64;
+        let present = tasks.filter(|task| task.is_runnable()).count() as u64;
         simultaneous_tasks(service.spec.mode).saturating_sub(present)
     };
     let mut wishes = Vec::from_iter(group.iter().map(|service| (missing(service), service)));
@@ -194,7 +193,7 @@ fn delete_leaving_tasks(store: &mut Store, stack: &str, now: Timestamp) -> Resul
         };
         for task in before.tasks_of_service(service.id) {
             // A task that has ended takes no room, and may keep its slot from starting again.
-            let is_stopping = !is_runnable(task) && !task.status.state.is_terminal();
+            let is_stopping = !task.is_runnable() && !task.status.state.is_terminal();
             if service.pending_delete || is_stopping || !is_up_to_date(&before, task, &service) {
                 store.apply_scratch(now, &Change::delete(ObjectKey::Task(task.id)))?;
             }
@@ -204,7 +203,7 @@ fn delete_leaving_tasks(store: &mut Store, stack: &str, now: Timestamp) -> Resul
 }
 
 fn shortage(store: &Store, service: &Service) -> Option<Shortage> {
-    let waits = |task: &&Arc<Task>| is_runnable(task) && task.status.state < TaskState::Assigned;
+    let waits = |task: &&Arc<Task>| task.is_runnable() && !task.is_placed();
     let waiting = Vec::from_iter(store.tasks_of_service(service.id).filter(waits));
     let reason = waiting.iter().map(|task| &task.status.error).max()?;
     Some(Shortage {

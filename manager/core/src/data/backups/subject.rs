@@ -222,13 +222,8 @@ fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<
 fn tasks(store: &Store, service: &Service) -> impl Iterator<Item = (String, Arc<Task>)> {
     let all = store.tasks_of_service(service.id);
     let mut all = Vec::from_iter(all.filter(|task| task.desired_state < TaskState::Remove));
-    all.retain(|task| task.slot != 0 || task.desired_state <= TaskState::Running);
-    all.sort_by_key(|task| {
-        (
-            task.desired_state <= TaskState::Running,
-            task.status.state == TaskState::Running,
-        )
-    });
+    all.retain(|task| task.slot != 0 || task.is_runnable());
+    all.sort_by_key(|task| (task.is_runnable(), task.status.state == TaskState::Running));
     let keyed = all
         .into_iter()
         .map(|task| (part_of(task.slot, task.node_id), Arc::clone(task)));

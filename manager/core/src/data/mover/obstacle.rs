@@ -9,7 +9,7 @@ use shoal_proto::stack::{NAMESPACE_LABEL, StepPhase};
 use shoal_proto::volume::Storage;
 
 use crate::scheduler::{Arrival, Targets};
-use crate::slot::{is_alive, is_up_to_date};
+use crate::slot::is_up_to_date;
 use crate::store::Store;
 use crate::volumes::moves::{Group, Member};
 
@@ -65,7 +65,7 @@ pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> 
         check_member(member)?;
     }
 
-    for task in group.outsiders.iter().filter(|task| is_alive(task)) {
+    for task in group.outsiders.iter().filter(|task| task.is_alive()) {
         let name = &task.service_name;
         if task.slot().node().is_some() {
             return Err(format!(
@@ -128,7 +128,7 @@ fn check_member(member: &Member<'_>) -> Result<(), String> {
 pub(super) fn is_being_left(store: &Store, group: &Group<'_>) -> bool {
     let keys = group.members.iter().map(|member| member.key);
     keys.flat_map(|key| store.tasks_of_slot(key.service, key.slot.number()))
-        .filter(|task| is_alive(task) && task.running_since.is_zero())
+        .filter(|task| task.is_alive() && task.running_since.is_zero())
         .any(|task| task.data_left_on.is_some() && task.node_id != Some(group.node))
 }
 
@@ -154,7 +154,7 @@ fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String
         let name = &volume.name;
         let is_used = |other: &Arc<Volume>| {
             other.standing != Standing::Blank
-                || !is_target && store.tasks_of_volume(other).any(|task| is_alive(task))
+                || !is_target && store.tasks_of_volume(other).any(|task| task.is_alive())
         };
         if !store.has_place_for(name, to)
             || store.volume_at(name, to).is_some_and(is_used)

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Task;
 use shoal_proto::rollout::{Move, MoveReason};
 use shoal_proto::task_state::TaskState;
 
 use super::Mover;
 use crate::services::rollout::Turns;
-use crate::slot::{Freshness, Origin, Source, fill, is_runnable};
+use crate::slot::{Freshness, Origin, Source, fill};
 use crate::volumes::moves::{Group, Member};
 
 impl Mover<'_, '_> {
@@ -18,16 +17,20 @@ impl Mover<'_, '_> {
         let mut services = group
             .members
             .chunk_by(|a, b| a.key.service == b.key.service);
-        group.outsiders.iter().all(|task| self.is_held_up(task, to))
+        // An outsider cannot leave before the volumes if a replacement waits for them on the target.
+        let is_held_up = |id| {
+            let mut on_target = self.store.tasks_of_service_on(id, to);
+            self.store
+                .service(id)
+                .is_some_and(|service| !service.spec.mode.is_job())
+                && on_target
+                    .any(|next| next.is_runnable() && next.status.state < TaskState::Running)
+        };
+        group
+            .outsiders
+            .iter()
+            .all(|task| is_held_up(task.service_id))
             && services.all(|slots| self.can_spare(slots))
-    }
-
-    /// Returns whether an outsider cannot leave before the volumes, because a replacement waits for them on the target.
-    fn is_held_up(&self, task: &Task, to: NodeId) -> bool {
-        let service = self.store.service(task.service_id);
-        let mut on_target = self.store.tasks_of_service_on(task.service_id, to);
-        service.is_some_and(|service| !service.spec.mode.is_job())
-            && on_target.any(|next| is_runnable(next) && next.status.state < TaskState::Running)
     }
 
     /// A job would lose its work, so it finishes first.
@@ -36,7 +39,7 @@ impl Mover<'_, '_> {
         if !slots
             .iter()
             .flat_map(Member::placed)
-            .any(|task| is_runnable(task))
+            .any(|task| task.is_runnable())
         {
             return true;
         }
@@ -53,7 +56,7 @@ impl Mover<'_, '_> {
 
     /// Gives each slot a successor, whatever its restart policy is. The waiting task of an update serves as one.
     pub(super) fn stop_tasks(&mut self, group: &Group<'_>) {
-        for task in group.outsiders.iter().filter(|task| is_runnable(task)) {
+        for task in group.outsiders.iter().filter(|task| task.is_runnable()) {
             self.draft.set_desired(task, TaskState::Shutdown);
         }
         for member in &group.members {
@@ -73,7 +76,7 @@ impl Mover<'_, '_> {
                 };
                 fill(self.draft, service, key, &[], TaskState::Ready, origin);
             }
-            for task in member.placed().filter(|task| is_runnable(task)) {
+            for task in member.placed().filter(|task| task.is_runnable()) {
                 self.draft.set_desired(task, TaskState::Shutdown);
                 self.turns.remove(&service.id);
             }

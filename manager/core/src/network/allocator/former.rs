@@ -2,7 +2,6 @@
 
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::NetworkAttachmentSpec;
-use shoal_proto::task_state::TaskState;
 
 use crate::store::Store;
 
@@ -20,8 +19,7 @@ pub(crate) fn former_networks<'a>(
 /// Returns whether the task is still on other networks than its service, or has other aliases.
 pub(crate) fn has_former_networks(service: &Service, task: &Task) -> bool {
     task.spec_version != service.spec_version
-        && task.desired_state <= TaskState::Running
-        && !task.status.state.is_terminal()
+        && task.is_alive()
         && !task.networks.is_empty()
         && task.spec.networks != service.spec.task.networks
 }

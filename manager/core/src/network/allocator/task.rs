@@ -187,9 +187,8 @@ fn relieve(draft: &mut Draft<'_>, id: NetworkId, reclaim: Reclaim) -> Option<Cau
     let store = &draft.store;
     let used = |store: &Store| store.addresses(id).map(|space| space.used());
     let is_stopping = |task: &Arc<Task>| {
-        let node = task.node_id.and_then(|node| store.node(node));
-        task.desired_state > TaskState::Running
-            && node.is_none_or(|node| node.status.is_responsive())
+        let node = store.node_of(task);
+        !task.is_runnable() && node.is_none_or(|node| node.status.is_responsive())
     };
     let has_relief =
         used(store) < used(draft.base()) || store.tasks_on_network(id).any(is_stopping);

@@ -12,8 +12,8 @@ use crate::network::hosts::problems;
 use crate::report::health::{self, BackupTrouble, Condition, DataTrouble, JobFault, JobTrouble};
 use crate::scheduler::exclusions;
 use crate::services::revision::beyond_previous;
-use crate::slot::restart::has_ended_by_itself;
-use crate::slot::{Eligible, is_alive};
+use crate::slot::Eligible;
+use crate::store::fate::has_ended_by_itself;
 
 /// Returns the nodes on which a global service has or should have a task. Other services have none.
 pub(super) fn global_nodes(case: Case<'_>) -> BTreeSet<NodeId> {
@@ -31,7 +31,7 @@ pub(super) fn global_nodes(case: Case<'_>) -> BTreeSet<NodeId> {
     let alive = case
         .store
         .tasks_of_service(case.service.id)
-        .filter(|task| is_alive(task));
+        .filter(|task| task.is_alive());
     open.map(|node| node.id)
         .chain(alive.filter_map(|task| task.node_id))
         .collect()

@@ -11,38 +11,28 @@ use shoal_proto::task_state::TaskState;
 use super::{Case, Finding, Kind, Severity, failure};
 use crate::cluster::privileges;
 use crate::report::health::DataTrouble;
-use crate::scheduler::awaited_writer;
-use crate::slot::is_alive;
-use crate::slot::restart::{CRASH_WINDOW, has_ended_by_itself, is_gone, should_restart};
+use crate::slot::Lineage;
+use crate::slot::crashes::CRASH_WINDOW;
+use crate::slot::restart::{is_gone, should_restart};
+use crate::slot::wait::waits_for_turn;
+use crate::store::fate::has_ended_by_itself;
 
 /// Time for which a failure is worth a note although its slot runs again.
 const RECENT: Duration = Duration::from_secs(600);
 
 pub(super) fn findings(case: Case<'_>, slot: &[Arc<Task>]) -> Vec<Finding> {
-    let mut tasks = Vec::from_iter(
+    let is_job = case.service.spec.mode.is_job();
+    let lineage = Lineage::of(
         slot.iter()
-            .filter(|task| task.desired_state != TaskState::Remove),
+            .filter(|task| !is_job || case.service.job.counts(task)),
     );
-    if case.service.spec.mode.is_job() {
-        tasks.retain(|task| case.service.job.counts(task));
-        if tasks
-            .iter()
-            .any(|task| task.status.state == TaskState::Complete)
-        {
-            return Vec::new();
-        }
+    let is_complete = |task: &&Arc<Task>| task.status.state == TaskState::Complete;
+    if is_job && lineage.tasks.iter().any(is_complete) {
+        return Vec::new();
     }
 
-    tasks.sort_by_key(|task| {
-        (
-            task.meta.created_at,
-            task.spec_version,
-            task.restart.attempts,
-        )
-    });
-    let current = tasks.iter().copied().rfind(|task| is_alive(task));
-    let former = tasks.iter().copied().rfind(|task| !is_alive(task));
-    let Some(current) = current else {
+    let former = lineage.former;
+    let Some(current) = lineage.living else {
         return former
             .map(|last| of_empty_slot(case, last))
             .unwrap_or_default();
@@ -101,7 +91,7 @@ fn of_predecessor(case: Case<'_>, former: &Arc<Task>, current: &Task) -> Option<
 
 fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     let status = &task.status;
-    let node = task.node_id.and_then(|id| case.store.node(id));
+    let node = case.store.node_of(task);
 
     let finding = if let Some(trouble) = DataTrouble::of_task(case.store, task) {
         trouble.into()
@@ -131,13 +121,7 @@ fn without_node(case: Case<'_>, task: &Task) -> Finding {
         return Finding::waiting(Kind::Starting, "the task waits for the scheduler");
     }
 
-    let is_moving = case
-        .store
-        .ties(task)
-        .volumes
-        .iter()
-        .any(|volume| volume.moving.is_some());
-    if is_moving || awaited_writer(case.store, task).is_some() {
+    if waits_for_turn(case.store, task) {
         return Finding::waiting(Kind::Starting, &status.error);
     }
 

@@ -8,8 +8,8 @@ use shoal_proto::job::RunState;
 use shoal_proto::object::{Service, Slot, Task};
 
 use super::{Condition, Health};
-use crate::scheduler::awaited_writer;
 use crate::services::job::{describe_failed, fits_a_node, name_slots};
+use crate::slot::wait::awaited_writer;
 use crate::store::Store;
 use crate::volumes::wait_of;
 

@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 use super::TaskCounts;
 use super::slot::{SlotState, judge};
 use crate::services::update::blocked_task;
-use crate::slot::{Eligible, is_runnable, tasks_in};
+use crate::slot::{Eligible, tasks_in};
 use crate::store::Store;
 use crate::store::plan::SlotKey;
 use crate::volumes::moves::awaits_move;
@@ -95,7 +95,7 @@ impl TaskHealth {
             slot,
         };
         let tasks = tasks_in(store, key);
-        let is_counted = slot.node().is_none() || tasks.iter().any(|task| is_runnable(task));
+        let is_counted = slot.node().is_none() || tasks.iter().any(|task| task.is_runnable());
         let (state, task) = judge(store, service, &tasks, now);
         if state == SlotState::Done {
             self.done.insert(slot);
@@ -136,7 +136,7 @@ impl TaskHealth {
         // Only a service that lacks tasks or changes them is worth reading its tasks.
         let wanted = || {
             let tasks = store.tasks_of_service(service.id);
-            tasks.filter(|task| is_runnable(task) && !task.is_on_standby)
+            tasks.filter(|task| task.is_runnable() && !task.is_on_standby)
         };
         // No task is older than its service, so the first deployment of a large one needs no reading.
         let has_late_task = || {

@@ -16,7 +16,6 @@ use super::meter::Meter;
 use super::{Answers, PERIOD, ProcessorTime};
 use crate::services::revision::check_growth;
 use crate::slot::direction::is_unfinished;
-use crate::slot::is_serving;
 use crate::store::Store;
 use window::{Sample, Window};
 
@@ -91,7 +90,7 @@ impl Scaler {
         self.sampled_at = Some(now);
 
         let tasks = store.tasks_of_service(service.id);
-        let serving = Vec::from_iter(tasks.filter(|task| is_serving(task)));
+        let serving = Vec::from_iter(tasks.filter(|task| task.is_serving()));
         let (load, is_complete) = if self.counts_requests() {
             let traffic = self.meter.read(service.id, &answers.requests);
             (traffic.open_requests, traffic.is_complete)

@@ -11,8 +11,8 @@ use shoal_proto::time::Timestamp;
 use super::Answers;
 use super::meter::Meter;
 use super::verdict::{FEWEST_REQUESTS, judge, next_look};
+use crate::slot::Freshness;
 use crate::slot::direction::{awaits_verdict, hold};
-use crate::slot::{Freshness, is_serving};
 use crate::store::Store;
 
 /// Time after which the pace of the requests is known.
@@ -62,7 +62,7 @@ impl Trial {
         former.or_else(|| {
             let mut tasks = store.tasks_of_service(service.id);
             let has_canary =
-                tasks.any(|task| is_serving(task) && task.spec_version == spec_version);
+                tasks.any(|task| task.is_serving() && task.spec_version == spec_version);
             // Canaries that wait without running need a note, too.
             (has_canary || hold(service).is_some()).then(|| Self {
                 spec_version,
@@ -102,7 +102,7 @@ impl Trial {
         let traffic = self.meter.read(service.id, &answers.requests);
         let serving = store
             .tasks_of_service(service.id)
-            .filter(|task| is_serving(task));
+            .filter(|task| task.is_serving());
         self.fair_share += traffic.requests as f64 / serving.count().max(1) as f64;
 
         let seen = &mut self.tally.seen;

@@ -7,8 +7,9 @@ use shoal_proto::object::{Node, NodeState, Service, Task};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
+use crate::slot::Eligible;
+use crate::slot::restart::may_run;
 use crate::slot::restart::{is_gone, should_restart};
-use crate::slot::{Eligible, is_runnable};
 use crate::store::Store;
 
 /// Returns whether the task counts for the run of its slot. Tasks that were discarded before their start do not.
@@ -16,20 +17,14 @@ pub(super) fn is_attempt(service: &Service, task: &Task) -> bool {
     service.job.counts(task) && task.desired_state != TaskState::Remove
 }
 
-fn is_on_node(task: &Task) -> bool {
-    (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
-}
-
 /// Returns whether the task's result is unknown, because its node is down.
 pub(super) fn is_away(store: &Store, task: &Task) -> bool {
-    is_on_node(task) && is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))
+    task.is_on_node() && is_gone(store.node_of(task))
 }
 
 /// Returns whether the task was allowed to start, and has not ended, on a node that is up.
 pub(super) fn may_be_running(store: &Store, task: &Task) -> bool {
-    matches!(task.desired_state, TaskState::Running | TaskState::Shutdown)
-        && is_on_node(task)
-        && !is_away(store, task)
+    matches!(task.desired_state, TaskState::Running | TaskState::Shutdown) && may_run(store, task)
 }
 
 /// Returns whether nodes may still enter the latest run of a global job. As in Swarm, a node that joins later runs
@@ -60,7 +55,7 @@ pub(super) enum Outcome {
 impl Outcome {
     /// Returns `None` while the attempt goes on. A failed task that waits for its delay is still runnable.
     pub(super) fn of(store: &Store, task: &Task) -> Option<Self> {
-        let goes_on = (is_runnable(task) && !is_away(store, task)) || may_be_running(store, task);
+        let goes_on = (task.is_runnable() && !is_away(store, task)) || may_be_running(store, task);
         match task.status.state {
             TaskState::Complete => Some(Self::Completed),
             _ if goes_on => None,

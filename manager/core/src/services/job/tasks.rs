@@ -12,8 +12,7 @@ use super::attempts::{Outcome, decisive, is_away, may_be_running, takes_part};
 use crate::network::allocator;
 use crate::slot::drain::is_lost;
 use crate::slot::restart::follow;
-use crate::slot::{Eligible, Slots, is_alive, is_runnable, tasks_in};
-use crate::store::Store;
+use crate::slot::{Eligible, Slots, tasks_in};
 use crate::store::change::NewTask;
 use crate::store::draft::Draft;
 use crate::store::plan::{Due, SlotKey};
@@ -23,15 +22,21 @@ pub(super) fn tend(draft: &mut Draft<'_>, service: &Service) {
     let eligible = Eligible::new(service);
     let slots = Slots::of(draft, service.id);
     for (key, slot) in slots.iter() {
-        let wanted = || slot.iter().filter(|task| is_runnable(task));
+        let wanted = || slot.iter().filter(|task| task.is_runnable());
         for task in wanted().filter(|task| !is_unstarted(task)) {
             stop_if_over(draft, service, slot, task);
         }
 
         for task in wanted().filter(|task| is_unstarted(task)) {
             let slot = tasks_in(&draft.store, key);
-            if is_needed(&draft.store, service, &slot) && can_start(draft, service, &eligible, task)
-            {
+            // The node of the task before may have returned.
+            let store = &draft.store;
+            let is_needed = decisive(store, service, &slot)
+                .is_none_or(|(outcome, _)| outcome < Outcome::GivenUp)
+                && !slot
+                    .iter()
+                    .any(|task| task.is_runnable() && may_be_running(store, task));
+            if is_needed && can_start(draft, service, &eligible, task) {
                 release(draft, &slot, task);
             } else {
                 draft.set_desired(task, TaskState::Remove);
@@ -42,12 +47,11 @@ pub(super) fn tend(draft: &mut Draft<'_>, service: &Service) {
 
 /// Returns whether no node can have started the task, so that it can be discarded without using up an attempt.
 fn is_unstarted(task: &Task) -> bool {
-    is_alive(task)
-        && (task.desired_state == TaskState::Ready || task.status.state < TaskState::Assigned)
+    task.is_alive() && (task.desired_state == TaskState::Ready || !task.is_placed())
 }
 
 /// Returns whether the run of the task's slot has a use for it.
-fn has_run(service: &Service, task: &Task) -> bool {
+fn is_of_run(service: &Service, task: &Task) -> bool {
     let run = service.job.run_of(task.slot());
     service.job.counts(task) && run.is_some_and(|run| !run.is_timed_out)
 }
@@ -56,7 +60,7 @@ fn stop_if_over(draft: &mut Draft<'_>, service: &Service, slot: &[Arc<Task>], ta
     let store = &draft.store;
     let is_decided = decisive(store, service, slot)
         .is_some_and(|(outcome, other)| outcome >= Outcome::GivenUp && other.id != task.id);
-    let is_over = if !has_run(service, task) {
+    let is_over = if !is_of_run(service, task) {
         true
     } else if task.status.state.is_terminal() {
         // A task that was rejected during its delay holds the slot. Otherwise attempts would follow without a pause.
@@ -76,14 +80,6 @@ fn stop_if_over(draft: &mut Draft<'_>, service: &Service, slot: &[Arc<Task>], ta
     }
 }
 
-/// Returns whether a slot still needs its unstarted task. The node of the task before may have returned.
-fn is_needed(store: &Store, service: &Service, slot: &[Arc<Task>]) -> bool {
-    decisive(store, service, slot).is_none_or(|(outcome, _)| outcome < Outcome::GivenUp)
-        && !slot
-            .iter()
-            .any(|task| is_runnable(task) && may_be_running(store, task))
-}
-
 /// Returns whether an unstarted task has the present spec, and a usable node or none yet.
 fn can_start(draft: &Draft<'_>, service: &Service, eligible: &Eligible, task: &Task) -> bool {
     let bound = task.slot().node().and_then(|id| draft.store.node(id));
@@ -91,7 +87,7 @@ fn can_start(draft: &Draft<'_>, service: &Service, eligible: &Eligible, task: &T
     let is_late = !service.job.is_current(task.spec_version);
     let has_present_spec =
         task.spec_version == service.spec_version || is_late && task.spec == service.spec.task;
-    has_run(service, task)
+    is_of_run(service, task)
         && has_present_spec
         && !is_lost(&draft.store, task, draft.now)
         && bound.is_none_or(|node| takes_part(eligible, node))
@@ -100,7 +96,7 @@ fn can_start(draft: &Draft<'_>, service: &Service, eligible: &Eligible, task: &T
 /// Starts a retry once it has a node and its delay has passed. Only then is a task on a lost node given up.
 fn release(draft: &mut Draft<'_>, slot: &[Arc<Task>], task: &Task) {
     let is_blocked = slot.iter().any(|other| may_be_running(&draft.store, other));
-    if is_blocked || task.status.state < TaskState::Assigned {
+    if is_blocked || !task.is_placed() {
         return;
     }
     if task.not_before > draft.now {

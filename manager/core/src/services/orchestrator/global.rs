@@ -12,9 +12,7 @@ use shoal_proto::time::Timestamp;
 use crate::slot::direction::is_going_back;
 use crate::slot::drain;
 use crate::slot::restart::is_gone;
-use crate::slot::{
-    Eligible, Origin, Source, fill, is_finished, is_runnable, runs_somewhere, tasks_in,
-};
+use crate::slot::{Eligible, Origin, Source, fill, is_filled, runs_somewhere, tasks_in};
 use crate::store::Store;
 use crate::store::constraint::{all_match, platform_fits};
 use crate::store::draft::Draft;
@@ -35,7 +33,7 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
     };
     let store = &draft.store;
     let runs_somewhere = LazyCell::new(|| runs_somewhere(store, service));
-    let may_stay = |task: &Arc<Task>, node: &Arc<Node>| {
+    let may_stay = |task: &Arc<Task>, node: &Node| {
         // As in Swarm, the labels of a paused node count when it is active again.
         let is_frozen = node.spec.availability == Availability::Pause
             && !is_gone(Some(node))
@@ -47,8 +45,8 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
             || eligible.wants(node) && is_wrong_image(draft, service, &eligible, node)
     };
     tasks.retain(|task| {
-        let node = task.node_id.and_then(|id| store.node(id));
-        is_runnable(task) && !node.is_some_and(|node| may_stay(task, node))
+        let node = store.node_of(task);
+        task.is_runnable() && !node.is_some_and(|node| may_stay(task, node))
     });
 
     for task in tasks {
@@ -63,7 +61,7 @@ fn is_newly_excluded(store: &Store, service: &Service, node: &Node) -> bool {
     !is_gone(Some(node))
         && node.spec.availability != Availability::Drain
         && !suits(&service.spec.task)
-        && tasks.any(|task| is_runnable(task) && suits(&task.spec))
+        && tasks.any(|task| task.is_runnable() && suits(&task.spec))
 }
 
 /// Returns whether the service's image, which is not for the platform of `node`, may be a mistake. The update
@@ -79,7 +77,7 @@ fn is_wrong_image(draft: &Draft<'_>, service: &Service, eligible: &Eligible, nod
     let mut nodes = draft.store.nodes();
     if is_going_back(service) && nodes.any(|other| eligible.keeps(Some(other))) {
         // A rollback leaves the nodes that only the version before it has reached.
-        return ran.any(|task| is_runnable(task) && task.spec_version + 1 != service.spec_version);
+        return ran.any(|task| task.is_runnable() && task.spec_version + 1 != service.spec_version);
     }
     ran.next().is_some()
 }
@@ -105,7 +103,7 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
             slot: Slot::OnNode(node.id),
         };
         let slot = tasks_in(&draft.store, key);
-        if !slot.iter().any(|task| is_runnable(task)) && !is_finished(&slot, draft.now) {
+        if !is_filled(&slot, draft.now) {
             let source = source
                 .get_or_insert_with(|| Source::of_empty_slots(&draft.store, service, draft.now));
             let source = source.for_slot(&draft.store, service, &slot);

@@ -10,10 +10,11 @@ use shoal_proto::task_state::TaskState;
 use crate::scheduler::spread_value;
 use crate::services::update;
 use crate::slot::direction::{canaries, has_failed, is_paused, withholds_spec};
-use crate::slot::restart::{has_ended_by_itself, should_restart};
-use crate::slot::{Freshness, Origin, Slots, Source, fill, is_finished, is_runnable, newest};
+use crate::slot::restart::should_restart;
+use crate::slot::{Freshness, Origin, Slots, Source, fill, is_filled, newest};
 use crate::store::Store;
 use crate::store::draft::Draft;
+use crate::store::fate::has_ended_by_itself;
 use crate::store::plan::{Due, SlotKey};
 use crate::volumes::slots::{eldest_slot, slots_with_data};
 
@@ -31,9 +32,10 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
         let origin = Origin::EmptySlot(source.for_slot(&draft.store, service, slot));
         fill(draft, service, key, slot, TaskState::Running, origin);
     };
-    let is_filled =
-        |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
-    let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
+    let count = slots
+        .iter()
+        .filter(|(_, slot)| is_filled(slot, now))
+        .count() as u64;
     let mut missing = replicas.saturating_sub(count);
     if missing > FEW && draft.revision() >= FULL_PLAN {
         return draft.wake(Due::Service(service.id), now);
@@ -41,9 +43,12 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
 
     draft.expect_tasks(missing);
     let mut empty: BTreeMap<u64, &[Arc<Task>]> = BTreeMap::new();
-    for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
+    for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot, now)) {
         // A task that had to leave its node keeps its number, which may be in the names of its volumes.
-        if missing > 0 && newest(slot).is_some_and(|task| was_sent_away(task)) {
+        let was_sent_away = newest(slot).is_some_and(|task| {
+            task.desired_state == TaskState::Shutdown && !has_ended_by_itself(task)
+        });
+        if missing > 0 && was_sent_away {
             fill_slot(draft, key, slot);
             missing -= 1;
         } else {
@@ -76,15 +81,11 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
 
     if count > replicas {
         update::keep_delay(draft, service, slots);
-        let filled = slots.iter().filter(|(_, slot)| is_filled(slot));
+        let filled = slots.iter().filter(|(_, slot)| is_filled(slot, now));
         for slot in surplus(&draft.store, service, filled, replicas) {
             remove(draft, slot, replicas);
         }
     }
-}
-
-fn was_sent_away(task: &Task) -> bool {
-    task.desired_state == TaskState::Shutdown && !has_ended_by_itself(task)
 }
 
 /// Removes the tasks of a slot. People scale a service to 0 to stop its crashes, and then look for the cause. So
@@ -92,7 +93,7 @@ fn was_sent_away(task: &Task) -> bool {
 fn remove(draft: &mut Draft<'_>, slot: &[Arc<Task>], replicas: u64) {
     for task in slot {
         let has_crashed =
-            !is_runnable(task) && has_ended_by_itself(task) && should_restart(task, draft.now);
+            !task.is_runnable() && has_ended_by_itself(task) && should_restart(task, draft.now);
         if replicas > 0 || !has_crashed {
             draft.set_desired(task, TaskState::Remove);
         }
@@ -111,27 +112,24 @@ struct Filled<'a> {
 
 impl<'a> Filled<'a> {
     fn new(store: &Store, (key, tasks): (SlotKey, &'a [Arc<Task>])) -> Self {
-        let runnable = tasks.iter().filter(|task| is_runnable(task));
+        let runnable = tasks.iter().filter(|task| task.is_runnable());
         let best = runnable.max_by_key(|task| task.status.state.min(TaskState::Running));
+        // A task on a suspect node may be dead, and one on a drained node has to go, so others are rather kept. A short
+        // gap must not decide which data stays in use, though.
+        let is_running = best.is_some_and(|task| {
+            let is_doubtful = store.node_of(task).is_some_and(|node| {
+                node.drain.is_some() || node.status.is_suspect() && store.tie_of(task).is_none()
+            });
+            task.status.state == TaskState::Running && !is_doubtful
+        });
         Self {
             key,
             tasks,
             node: best.and_then(|task| task.node_id),
-            is_running: best.is_some_and(|task| counts_as_running(store, task)),
+            is_running,
             rank: 0,
         }
     }
-}
-
-/// A task on a suspect node may be dead, and one on a drained node has to go, so others are rather kept. A short gap
-/// must not decide which data stays in use, though.
-fn counts_as_running(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
-    let is_suspect = node.is_some_and(|node| node.status.is_suspect());
-    let is_drained = node.is_some_and(|node| node.drain.is_some());
-    task.status.state == TaskState::Running
-        && !is_drained
-        && (!is_suspect || store.tie_of(task).is_some())
 }
 
 /// Returns the slots to remove when a service is scaled down. Slots without a running task go first. The others
@@ -173,8 +171,10 @@ fn surplus<'a>(
 /// all slots with a running old task follow, because a crashing task counts as running now and then.
 fn prefer_old(store: &Store, service: &Arc<Service>, order: &mut [Filled<'_>]) {
     let mut freshness = Freshness::new(service);
-    let mut is_old =
-        |slot: &Filled<'_>| !freshness.split(store, slot.tasks, is_runnable).0.is_empty();
+    let mut is_old = |slot: &Filled<'_>| {
+        let mut runnable = slot.tasks.iter().filter(|task| task.is_runnable());
+        runnable.any(|task| freshness.is_dirty(store, task))
+    };
     if has_failed(service) {
         order.sort_by_cached_key(|slot| !(slot.is_running && is_old(slot)));
     }

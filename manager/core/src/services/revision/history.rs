@@ -12,9 +12,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::Difference;
+use crate::slot::Freshness;
+use crate::slot::crashes::is_crash_looping;
 use crate::slot::direction::changes_tasks;
 use crate::slot::restart::should_restart;
-use crate::slot::{Freshness, is_alive, is_crash_looping};
 use crate::store::Store;
 
 /// Number of specs in the history, beside the current one.
@@ -154,7 +155,7 @@ pub(super) fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bo
     let (old, new): (Vec<_>, Vec<_>) = store
         .tasks_of_service(service.id)
         .partition(|task| freshness.is_dirty(store, task));
-    !old.iter().any(|task| is_alive(task)) && new.iter().any(|task| is_proof(task))
+    !old.iter().any(|task| task.is_alive()) && new.iter().any(|task| is_proof(task))
 }
 
 /// Adds the spec of `old`, whose record is `left`, to the history of `new`.

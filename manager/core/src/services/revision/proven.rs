@@ -8,8 +8,9 @@ use shoal_proto::rollout::{Outcome, ProvenSpec};
 use shoal_proto::time::Timestamp;
 
 use super::history::{judged, works};
+use crate::slot::crashes::is_crash_looping;
 use crate::slot::direction::{changes_tasks, is_unfinished};
-use crate::slot::{Freshness, has_taken_over, is_crash_looping, is_runnable};
+use crate::slot::{Freshness, has_taken_over};
 use crate::store::Store;
 
 /// Returns the proven spec for an update that replaces the current spec of `service`.
@@ -19,7 +20,7 @@ pub(super) fn for_next_update(
     now: Timestamp,
 ) -> Option<Arc<ProvenSpec>> {
     let tasks = store.tasks_of_service(service.id);
-    let mut runnable = tasks.filter(|task| is_runnable(task)).peekable();
+    let mut runnable = tasks.filter(|task| task.is_runnable()).peekable();
     // A service without tasks may have been stopped for a migration, after which its old version must not run.
     if !store.allows(Feature::ProvenSpecs)
         || service.spec.mode.is_job()

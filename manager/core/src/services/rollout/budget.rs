@@ -10,7 +10,6 @@ use shoal_proto::time::Timestamp;
 
 use super::moves;
 use crate::services::update::{self, SlotState};
-use crate::slot::{is_alive, is_serving};
 use crate::store::Store;
 use crate::store::plan::SlotKey;
 
@@ -44,22 +43,22 @@ impl Budget {
         let is_advancing = update::is_advancing(service);
         for state in states {
             // A held update counts only where it has stopped a task already, or is about to.
-            let is_away = config.order == UpdateOrder::StopFirst || !state.is_serving();
+            let is_away = config.order == UpdateOrder::StopFirst || !state.slot.is_serving();
             // A node that a global service excludes never gets its new task, and waits for the other nodes.
             let counts = (is_advancing || update::is_running(service) && is_away)
                 && state.is_included(store, service);
-            match moves::stalls_at(store, state.tasks) {
+            match moves::stalls_at(store, &state.slot) {
                 Some(at) if at <= now => {
-                    budget.stalled.insert(state.key);
+                    budget.stalled.insert(state.slot.key);
                 }
                 Some(at) => {
-                    budget.busy.insert(state.key);
+                    budget.busy.insert(state.slot.key);
                     budget.changes_at = Some(at.min(budget.changes_at.unwrap_or(at)));
                 }
                 None if counts && (state.is_changing() || is_overdue(state))
                     || has_reserve(state) =>
                 {
-                    budget.busy.insert(state.key);
+                    budget.busy.insert(state.slot.key);
                 }
                 None => budget.resting += usize::from(state.rests_until.is_some()),
             }
@@ -102,26 +101,20 @@ impl Budget {
         self.busy.is_empty()
     }
 
-    /// Returns the stalled slots if an update has taken their share.
-    pub(super) fn displaced(&self) -> Vec<SlotKey> {
-        let is_overdrawn = self.busy.len() + self.stalled.len() > self.limit;
-        self.stalled
-            .iter()
-            .copied()
-            .filter(|_| is_overdrawn)
-            .collect()
+    /// Returns whether a slot is stalled, and an update has taken its share.
+    pub(super) fn is_displaced(&self, key: SlotKey) -> bool {
+        self.busy.len() + self.stalled.len() > self.limit && self.stalled.contains(&key)
     }
 }
 
 /// Returns whether a replica has failed for lack of a node, and its task is still there. If the update went on,
 /// all old tasks would stop together when a node fits.
 fn is_overdue(state: &SlotState<'_>) -> bool {
-    let is_waiting = |task: &Arc<Task>| is_alive(task) && task.status.state < TaskState::Preparing;
-    state.key.slot.node().is_none() && state.culprit().is_some_and(is_waiting)
+    let is_waiting = |task: &Arc<Task>| task.is_alive() && task.status.state < TaskState::Preparing;
+    state.slot.key.slot.node().is_none() && state.culprit().is_some_and(is_waiting)
 }
 
 /// Returns whether the old task of a slot runs beside the new one. A move would stop one of them.
 fn has_reserve(state: &SlotState<'_>) -> bool {
-    matches!(state.phase, update::Phase::Monitored { .. })
-        && state.tasks.iter().filter(|task| is_serving(task)).count() > 1
+    matches!(state.phase, update::Phase::Monitored { .. }) && state.slot.serving().count() > 1
 }

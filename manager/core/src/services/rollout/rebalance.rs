@@ -20,11 +20,13 @@ use super::budget::Budget;
 use super::moves;
 use crate::scheduler;
 use crate::services::update::{self, SlotState};
+use crate::slot::crashes::crash_streak;
 use crate::slot::direction::move_order;
-use crate::slot::restart::{crash_streak, has_ended_by_itself, should_restart};
-use crate::slot::{is_alive, is_runnable, is_serving, is_unplaced};
+use crate::slot::restart::should_restart;
+use crate::slot::wait::is_unplaced;
 use crate::store::change::ServicePatch;
 use crate::store::draft::Draft;
+use crate::store::fate::has_ended_by_itself;
 use crate::store::plan::Due;
 
 /// Time for which a node has to be ready before it starts a rebalancing. A node that comes and goes starts none.
@@ -93,16 +95,14 @@ pub(super) fn advance(
         return;
     }
     let delay = update::config(service).delay;
-    let tasks = states.iter().flat_map(|state| state.tasks);
+    let tasks = states.iter().flat_map(|state| state.slot.tasks);
     let rest = tasks.filter_map(|task| awaited_until(task, delay)).max();
     if let Some(rest) = rest.filter(|rest| *rest > draft.now) {
         draft.wake(Due::Service(service.id), rest);
         return;
     }
     // A service that already lacks tasks must not lose more for a better spread.
-    let is_down = |state: &&SlotState<'_>| {
-        !state.is_serving() && state.tasks.iter().any(|task| is_runnable(task))
-    };
+    let is_down = |state: &&SlotState<'_>| !state.slot.is_serving() && state.slot.current.is_some();
     let lacking = match move_order(service) {
         UpdateOrder::StopFirst => states.iter().filter(is_down).count(),
         UpdateOrder::StartFirst => 0,
@@ -115,7 +115,7 @@ pub(super) fn advance(
     let movable = Vec::from_iter(
         states
             .iter()
-            .filter_map(|state| movable(draft, service, state.tasks)),
+            .filter_map(|state| movable(draft, service, state.slot.tasks)),
     );
     let batch = scheduler::balance(&draft.store, service, &movable, count.max(1), draft.now);
     if batch.is_empty() {
@@ -132,10 +132,10 @@ pub(super) fn advance(
 
 /// Returns how long the next batch waits for a task that has just moved, or whose first start will change the spread.
 fn awaited_until(task: &Task, delay: Duration) -> Option<Timestamp> {
-    if is_serving(task) {
+    if task.is_serving() {
         return is_of_rebalancing(task).then(|| task.running_since.after(delay));
     }
-    let is_starting = is_alive(task) && task.restart.attempts == 0 && !is_unplaced(task);
+    let is_starting = task.is_alive() && task.restart.attempts == 0 && !is_unplaced(task);
     is_starting.then(|| update::deadline(task))
 }
 
@@ -145,10 +145,10 @@ fn movable<'a>(
     service: &Service,
     slot: &'a [Arc<Task>],
 ) -> Option<&'a Arc<Task>> {
-    let mut runnable = slot.iter().filter(|task| is_runnable(task));
+    let mut runnable = slot.iter().filter(|task| task.is_runnable());
     let task = runnable.next()?;
     let is_free = runnable.next().is_none()
-        && is_serving(task)
+        && task.is_serving()
         && (service.spec.volume_affinity == Some(VolumeAffinity::None) || !has_local_data(task))
         && should_restart(task, draft.now);
     is_free.then_some(task)
@@ -177,10 +177,10 @@ fn is_of_rebalancing(task: &Task) -> bool {
 }
 
 /// Ends the running rebalancing if its task in this slot has failed.
-pub(super) fn monitor(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
+pub(crate) fn monitor(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
     for task in slot
         .iter()
-        .filter(|task| is_runnable(task) && is_of_rebalancing(task))
+        .filter(|task| task.is_runnable() && is_of_rebalancing(task))
     {
         let status = &task.status;
         let has_failed = if status.state.is_terminal() {
@@ -188,7 +188,7 @@ pub(super) fn monitor(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
         } else {
             // Another node would not cure a lack of addresses.
             let lacks_address = status.state == TaskState::New && is_unplaced(task);
-            lacks_address || !is_serving(task) && draft.now >= update::deadline(task)
+            lacks_address || !task.is_serving() && draft.now >= update::deadline(task)
         };
         if has_failed {
             let error = update::reason(&draft.store, task);
@@ -197,7 +197,7 @@ pub(super) fn monitor(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
     }
 }
 
-pub(super) fn count_move(draft: &mut Draft<'_>, id: ServiceId) {
+pub(crate) fn count_move(draft: &mut Draft<'_>, id: ServiceId) {
     if let Some(mut rebalance) = running(draft, id) {
         rebalance.moved += 1;
         store(draft, id, rebalance);

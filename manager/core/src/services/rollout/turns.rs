@@ -7,7 +7,7 @@ use shoal_proto::object::{Service, Task};
 
 use super::budget::Budget;
 use crate::services::update;
-use crate::slot::{Slots, is_alive};
+use crate::slot::Slots;
 use crate::store::draft::Draft;
 use crate::store::plan::SlotKey;
 use crate::volumes::moves::stays_with_data;
@@ -25,15 +25,15 @@ impl Turns {
         let mut states = update::survey(store, service, &slots, draft.now);
         // A slot that serves until its own move gets a turn must not keep that turn from others.
         let waits = |task: &Arc<Task>| {
-            is_alive(task) && task.node_id.is_none() && stays_with_data(store, task)
+            task.is_alive() && task.node_id.is_none() && stays_with_data(store, task)
         };
-        states.retain(|state| !(state.is_serving() && state.tasks.iter().any(waits)));
+        states.retain(|state| !(state.slot.is_serving() && state.slot.tasks.iter().any(waits)));
 
         let watched = states.iter().filter(|state| {
-            update::is_running(service) && state.is_watched() && !state.tasks.iter().any(waits)
+            update::is_running(service) && state.is_watched() && !state.slot.tasks.iter().any(waits)
         });
         Self {
-            on_trial: watched.map(|state| state.key).collect(),
+            on_trial: watched.map(|state| state.slot.key).collect(),
             budget: Budget::of(store, service, &states, draft.now),
         }
     }

@@ -17,7 +17,7 @@ use super::readiness::{failed_update, is_settled};
 use crate::services::job;
 use crate::services::revision::{self, Rollback};
 use crate::services::validate;
-use crate::slot::{Freshness, Slots, is_finished, is_runnable, newest};
+use crate::slot::{Freshness, Slots, finished};
 use crate::store::Store;
 use crate::store::change::Change;
 
@@ -209,12 +209,11 @@ fn is_dead(store: &Store, stack: &Stack, service: &Service, now: Timestamp) -> b
     }
 
     let slots = Slots::read(store, service.id);
-    let finished = slots.iter().filter(|(_, slot)| is_finished(slot, now));
-    let mut last_tasks = finished.filter_map(|(_, slot)| newest(slot));
+    let mut last_tasks = slots.iter().filter_map(|(_, slot)| finished(slot, now));
     !slots
         .tasks()
         .iter()
-        .any(|task| is_runnable(task) || task.is_on_standby)
+        .any(|task| task.is_runnable() || task.is_on_standby)
         && last_tasks.any(|task| !is_settled(task))
 }
 
@@ -270,7 +269,7 @@ fn replaces_tasks(store: &Store, old: &Service, new: &Arc<Service>) -> bool {
 
     let mut tasks = store
         .tasks_of_service(old.id)
-        .filter(|task| is_runnable(task))
+        .filter(|task| task.is_runnable())
         .peekable();
     if tasks.peek().is_none() {
         return !has_same_tasks(&old.spec, &new.spec);

@@ -10,7 +10,7 @@ use shoal_proto::time::Timestamp;
 
 use super::difference::{adapted, has_same_tasks};
 use crate::services::validate::LARGEST_SPEC;
-use crate::slot::is_crash_looping;
+use crate::slot::crashes::is_crash_looping;
 use crate::store::Store;
 
 /// Number of revisions in the history, beside the newest one.

@@ -12,10 +12,12 @@ use shoal_proto::time::Timestamp;
 
 use crate::services::job;
 use crate::services::update;
+use crate::slot::crashes::crash_streak;
 use crate::slot::direction::hold;
-use crate::slot::restart::{crash_streak, has_ended_by_itself, is_resting};
-use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, is_serving, newest};
+use crate::slot::restart::is_resting;
+use crate::slot::{Freshness, Slots, finished, newest};
 use crate::store::Store;
+use crate::store::fate::has_ended_by_itself;
 
 /// Number of failed attempts after which a slot is stuck.
 const ATTEMPTS: u32 = 3;
@@ -117,9 +119,9 @@ fn stage_of(task: &Task) -> Stage {
         .container
         .as_ref()
         .is_some_and(|container| container.pid != 0);
-    if is_serving(task) && task.status.can_serve() {
+    if task.is_serving() && task.status.can_serve() {
         Stage::Healthy
-    } else if is_alive(task) && task.status.state == TaskState::Starting && has_process {
+    } else if task.is_alive() && task.status.state == TaskState::Starting && has_process {
         Stage::Started
     } else {
         Stage::Pending
@@ -152,11 +154,6 @@ impl Judge<'_> {
         time <= self.now
     }
 
-    fn lacks_address(&mut self, task: &Task) -> bool {
-        task.status.cause == Some(Cause::NoAddress)
-            && self.has_come(task.status.cause_since.after(ADDRESS_PATIENCE))
-    }
-
     fn job(&mut self) {
         let service = self.service;
         let Some(run) = service.job.run().filter(|_| !service.job.is_deferred) else {
@@ -185,7 +182,7 @@ impl Judge<'_> {
                 .iter()
                 .map(|task| stage_of(task))
                 .fold(self.result.stage, Stage::max);
-            if attempts.iter().any(|task| is_runnable(task)) {
+            if attempts.iter().any(|task| task.is_runnable()) {
                 self.diagnose(&attempts);
             }
         }
@@ -214,16 +211,19 @@ impl Judge<'_> {
         let service = self.service;
         let is_global = service.spec.mode.is_global();
         let last = newest(slot)?;
-        let has_ended = is_finished(slot, self.now)
+        let has_ended = finished(slot, self.now).is_some()
             && (!is_global || has_ended_by_itself(last) || last.status.is_interrupted);
-        if !has_ended && !slot.iter().any(|task| is_runnable(task)) {
+        if !has_ended && !slot.iter().any(|task| task.is_runnable()) {
             return None;
         }
 
-        let (_, current) = freshness.split(self.store, slot, |_| true);
+        let current = Vec::from_iter(
+            slot.iter()
+                .filter(|task| !freshness.is_dirty(self.store, task)),
+        );
         if !current
             .iter()
-            .any(|task| is_runnable(task) || task.id == last.id)
+            .any(|task| task.is_runnable() || task.id == last.id)
         {
             // An update leaves out some slots, such as those on paused nodes.
             let is_left_out =
@@ -234,7 +234,7 @@ impl Judge<'_> {
                 Stage::Pending
             });
         }
-        if !current.iter().any(|task| is_runnable(task)) {
+        if !current.iter().any(|task| task.is_runnable()) {
             if is_settled(last) {
                 return Some(Stage::Done);
             }
@@ -269,7 +269,7 @@ impl Judge<'_> {
         let failure = failures.max_by_key(|task| (task.meta.version, task.restart.attempts));
         let waiting = tasks
             .iter()
-            .find(|task| is_alive(task) && task.status.state < TaskState::Starting);
+            .find(|task| task.is_alive() && task.status.state < TaskState::Starting);
         let is_long_wait = waiting.is_some_and(|task| is_resting(task));
         let has_failed_often =
             |attempts: u64, crashes: u32| attempts >= u64::from(ATTEMPTS) || crashes >= ATTEMPTS;
@@ -301,7 +301,9 @@ impl Judge<'_> {
                 Trouble::Stuck,
                 &format!("{}: the task keeps failing", self.store.place(task)),
             );
-        } else if self.lacks_address(task) {
+        } else if task.status.cause == Some(Cause::NoAddress)
+            && self.has_come(task.status.cause_since.after(ADDRESS_PATIENCE))
+        {
             self.blame(Trouble::Failed, task);
         } else if self.has_come(update::deadline(task)) {
             self.blame(Trouble::Stuck, task);

@@ -11,8 +11,9 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{config, is_of_update, is_running};
+use crate::slot::finished;
 use crate::slot::restart::should_restart;
-use crate::slot::{self, is_alive, is_finished, is_runnable, newest};
+use crate::store::fate::began;
 
 /// A task of an update fails if no node begins to prepare it within this time.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
@@ -57,12 +58,7 @@ fn longest_stop(task: &Task) -> Duration {
 
     // The managers learned of the cause only with the end, or their level does not store the moment.
     let grace = crate::slot::restart::grace(task);
-    let exit_code = task
-        .status
-        .container
-        .as_ref()
-        .and_then(|container| container.exit_code);
-    let stop = if exit_code == Some(KILLED) {
+    let stop = if task.status.exit_code() == Some(KILLED) {
         grace
     } else {
         grace.min(USUAL_STOP)
@@ -82,7 +78,7 @@ fn displaced<'a>(service: &Service, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Tas
         };
         let was_steady = task.restart.crash_streak == 0
             || began.since(task.running_since) > probation(&config(service));
-        task.spec_version != service.spec_version && was_running && (was_steady || is_alive(task))
+        task.spec_version != service.spec_version && was_running && (was_steady || task.is_alive())
     })
 }
 
@@ -99,7 +95,7 @@ pub(crate) fn evidence(service: &Service, slot: &[Arc<Task>], now: Timestamp) ->
         needed.extend(displaced(service, slot).filter(|_| may_exit(&service.spec.task)));
     } else if slot
         .iter()
-        .any(|task| is_runnable(task) && !is_current(task))
+        .any(|task| task.is_runnable() && !is_current(task))
     {
         // Without the task that failed to replace it, the old task would start the same update again.
         needed.extend(ended.filter(|task| is_current(task)).max_by_key(age));
@@ -111,14 +107,6 @@ pub(crate) fn evidence(service: &Service, slot: &[Arc<Task>], now: Timestamp) ->
 fn may_exit(spec: &TaskSpec) -> bool {
     let policy = spec.restart.as_ref();
     policy.is_some_and(|policy| policy.condition != RestartCondition::Any)
-}
-
-/// Returns whether `task` lost its node before it ran, and the restart policy gives the slot no other task.
-fn is_abandoned(slot: &[Arc<Task>], task: &Task, now: Timestamp) -> bool {
-    task.desired_state == TaskState::Shutdown
-        && task.running_since == Timestamp::ZERO
-        && is_finished(slot, now)
-        && newest(slot).is_some_and(|last| last.id == task.id)
 }
 
 /// Returns whether `task` of `slot` counts as a failure of the running update.
@@ -146,8 +134,13 @@ pub(super) fn counts_as_failed(
         TaskState::Complete => {
             early && (!may_exit(&task.spec) || displaced(service, slot).is_some())
         }
-        _ if is_abandoned(slot, task, now) => true,
-        state => is_runnable(task) && state < TaskState::Starting && now >= deadline(task),
+        // The task has lost its node before it ran, and the restart policy gives the slot no other one.
+        _ if task.running_since.is_zero()
+            && finished(slot, now).is_some_and(|last| last.id == task.id) =>
+        {
+            true
+        }
+        state => task.is_runnable() && state < TaskState::Starting && now >= deadline(task),
     }
 }
 
@@ -155,6 +148,6 @@ pub(super) fn counts_as_failed(
 pub(super) fn first_new<'a>(service: &Service, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     let new = slot
         .iter()
-        .filter(|task| is_of_update(service, task) && !slot::began(task).is_zero());
-    new.min_by_key(|task| slot::began(task))
+        .filter(|task| is_of_update(service, task) && !began(task).is_zero());
+    new.min_by_key(|task| began(task))
 }

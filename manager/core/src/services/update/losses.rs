@@ -15,9 +15,9 @@ use shoal_proto::time::Timestamp;
 
 use super::failure::{deadline, probation};
 use super::{config, is_advancing, is_of_update};
+use crate::slot::Slots;
 use crate::slot::direction::is_going_back;
 use crate::slot::restart::is_gone;
-use crate::slot::{Slots, is_runnable, is_serving};
 use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::draft::Draft;
@@ -42,7 +42,7 @@ pub(super) fn judge(
     let mut new = slots
         .tasks()
         .iter()
-        .filter(|task| is_runnable(task) && is_of_update(service, task));
+        .filter(|task| task.is_runnable() && is_of_update(service, task));
     if earlier.is_zero() || earlier > draft.now {
         status.node_lost_at = draft.now;
         return new
@@ -52,7 +52,11 @@ pub(super) fn judge(
 
     let later = Vec::from_iter(new.filter(|task| task.meta.created_at >= earlier));
     let Some(task) = later.iter().find(|task| has_lost_node(&draft.store, task)) else {
-        return has_one_lasted(draft, service, &later).then_some(status);
+        let rest = rest_of_probation(draft, service, &later)?;
+        if !rest.is_zero() {
+            draft.wake(Due::Service(service.id), draft.now.after(rest));
+        }
+        return rest.is_zero().then_some(status);
     };
 
     let (state, what) = if is_going_back(service) {
@@ -72,7 +76,7 @@ pub(super) fn judge(
 
 /// Returns whether the node was lost after the task's start. A machine that shuts down accepts tasks, but starts none.
 fn has_lost_node(store: &Store, task: &Task) -> bool {
-    let node = task.node_id.and_then(|id| store.node(id));
+    let node = store.node_of(task);
     let lost = node.filter(|node| is_gone(Some(node)));
     match task.status.state {
         TaskState::Starting => lost.is_some_and(|node| node.status.silent),
@@ -81,30 +85,26 @@ fn has_lost_node(store: &Store, task: &Task) -> bool {
     }
 }
 
-/// Returns whether one of the tasks has outlived its monitoring before the eyes of this leader.
-fn has_one_lasted(draft: &mut Draft<'_>, service: &Service, tasks: &[&Arc<Task>]) -> bool {
-    let serving = tasks.iter().filter(|task| is_serving(task));
+/// Returns the time until one of the tasks has outlived its monitoring before the eyes of this leader.
+fn rest_of_probation(
+    draft: &Draft<'_>,
+    service: &Service,
+    tasks: &[&Arc<Task>],
+) -> Option<Duration> {
+    let serving = tasks.iter().filter(|task| task.is_serving());
     let starts = serving.filter_map(|task| watched_since(&draft.store, task, draft.now));
-    let Some(start) = starts.min() else {
-        return false;
-    };
-
     let watched = draft
         .now
-        .since(start)
+        .since(starts.min()?)
         .min(draft.tenure.unwrap_or(Duration::MAX));
-    let rest = probation(&config(service)).saturating_sub(watched);
-    if !rest.is_zero() {
-        draft.wake(Due::Service(service.id), draft.now.after(rest));
-    }
-    rest.is_zero()
+    Some(probation(&config(service)).saturating_sub(watched))
 }
 
 /// Returns the time from which a task is monitored. It begins again when the task's node returns. Returns `None` for a
 /// running task whose node is silent, because that task may be dead.
 pub(super) fn watched_since(store: &Store, task: &Task, now: Timestamp) -> Option<Timestamp> {
-    let node = task.node_id.and_then(|id| store.node(id));
-    match node.filter(|_| is_serving(task) && store.allows(Feature::Interruptions)) {
+    let node = store.node_of(task);
+    match node.filter(|_| task.is_serving() && store.allows(Feature::Interruptions)) {
         Some(node) if node.status.silent => None,
         Some(node) if node.status.since <= now => Some(task.running_since.max(node.status.since)),
         _ => Some(task.running_since),
@@ -118,7 +118,7 @@ pub(crate) fn renew_deadlines(draft: &mut Draft<'_>) {
         return;
     }
 
-    for task in store.tasks().filter(|task| is_runnable(task)) {
+    for task in store.tasks().filter(|task| task.is_runnable()) {
         let is_with_node = (TaskState::Assigned..TaskState::Starting).contains(&task.status.state);
         if is_with_node && deadline(task) <= draft.now {
             draft.push(Change::update(Task {

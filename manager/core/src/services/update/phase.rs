@@ -10,12 +10,11 @@ use shoal_proto::time::Timestamp;
 use super::failure::{counts_as_failed, deadline, first_new, probation};
 use super::losses::watched_since;
 use super::{config, is_of_update};
-use crate::slot::{
-    Eligible, Freshness, Slots, began, is_alive, is_finished, is_runnable, is_serving, newest,
-};
+use crate::slot::SlotView;
+use crate::slot::{Eligible, Freshness, Slots, newest};
 use crate::store::Store;
 use crate::store::constraint::all_match;
-use crate::store::plan::SlotKey;
+use crate::store::fate::began;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase<'a> {
@@ -42,11 +41,8 @@ pub(crate) enum Phase<'a> {
 
 #[derive(Debug)]
 pub(crate) struct SlotState<'a> {
-    pub(crate) key: SlotKey,
-    pub(crate) tasks: &'a [Arc<Task>],
+    pub(crate) slot: SlotView<'a>,
     pub(crate) phase: Phase<'a>,
-    /// Whether a task with an old spec still has to be replaced, whatever has become of its successor.
-    pub(crate) has_old_task: bool,
     /// End of the update's delay after this slot; `None` if the delay has not begun, or is over.
     pub(crate) rests_until: Option<Timestamp>,
 }
@@ -81,12 +77,8 @@ impl<'a> SlotState<'a> {
 
     /// Returns false if the constraints of a global service exclude the slot's node.
     pub(crate) fn is_included(&self, store: &Store, service: &Service) -> bool {
-        let node = self.key.slot.node().and_then(|id| store.node(id));
+        let node = self.slot.key.slot.node().and_then(|id| store.node(id));
         node.is_none_or(|node| all_match(&service.spec.task.placement.constraints, node))
-    }
-
-    pub(crate) fn is_serving(&self) -> bool {
-        self.tasks.iter().any(|task| is_serving(task))
     }
 }
 
@@ -97,18 +89,18 @@ pub(crate) fn survey<'a>(
     slots: &'a Slots,
     now: Timestamp,
 ) -> Vec<SlotState<'a>> {
-    let mut classifier = Classifier {
+    let classifier = Classifier {
         store,
         service,
         config: config(service),
         eligible: Eligible::new(service),
-        freshness: Freshness::new(service),
         now,
     };
-    slots
+    let mut freshness = Freshness::new(service);
+    let views = slots
         .iter()
-        .map(|(key, tasks)| classifier.classify(key, tasks))
-        .collect()
+        .map(|slot| SlotView::of(store, &mut freshness, slot, now));
+    views.map(|slot| classifier.classify(slot)).collect()
 }
 
 struct Classifier<'s> {
@@ -116,97 +108,73 @@ struct Classifier<'s> {
     service: &'s Service,
     config: UpdateConfig,
     eligible: Eligible,
-    freshness: Freshness,
     now: Timestamp,
 }
 
 impl Classifier<'_> {
-    fn classify<'a>(&mut self, key: SlotKey, tasks: &'a [Arc<Task>]) -> SlotState<'a> {
-        let takes_part = self.takes_part(key, tasks);
-        let has_old_task = takes_part && self.has_old_task(tasks);
-        let (phase, delay_start) = if takes_part {
-            self.phase(tasks, has_old_task)
-        } else {
-            (Phase::Excluded, None)
+    fn classify<'a>(&self, slot: SlotView<'a>) -> SlotState<'a> {
+        let (phase, delay_start) = match self.takes_part(&slot) {
+            true => self.phase(&slot),
+            false => (Phase::Excluded, None),
         };
         let delay_end = delay_start.map(|start| start.after(self.config.delay));
         SlotState {
-            key,
-            tasks,
+            slot,
             phase,
-            has_old_task,
             rests_until: delay_end.filter(|end| *end > self.now),
         }
     }
 
     /// A slot on a paused node, or on one that the service has left, takes part only if it already has a task of
     /// this update. A task that waits for the end of a drain is never replaced.
-    fn takes_part(&self, key: SlotKey, slot: &[Arc<Task>]) -> bool {
-        let Some(id) = key.slot.node() else {
+    fn takes_part(&self, slot: &SlotView<'_>) -> bool {
+        let Some(id) = slot.key.slot.node() else {
             return true;
         };
+
         let node = self.store.node(id).map(Arc::as_ref);
-        if node.is_some_and(|node| node.drain.is_some()) && slot.iter().any(|task| is_serving(task))
-        {
+        if node.is_some_and(|node| node.drain.is_some()) && slot.is_serving() {
             return false;
         }
 
         let is_paused = node.is_some_and(|node| node.spec.availability == Availability::Pause);
-        let is_left = !self.eligible.keeps(node) && !slot.iter().any(|task| is_runnable(task));
-        let is_placed = |task: &Arc<Task>| {
-            task.status.state >= TaskState::Assigned && is_of_update(self.service, task)
-        };
-        !(is_paused || is_left) || slot.iter().any(is_placed)
-    }
-
-    fn has_old_task(&mut self, slot: &[Arc<Task>]) -> bool {
-        if is_finished(slot, self.now) {
-            return newest(slot).is_some_and(|task| self.freshness.is_dirty(self.store, task));
-        }
-        slot.iter()
-            .any(|task| is_runnable(task) && self.freshness.is_dirty(self.store, task))
+        let is_left = !self.eligible.keeps(node) && slot.current.is_none();
+        let is_placed = |task: &Arc<Task>| task.is_placed() && is_of_update(self.service, task);
+        !(is_paused || is_left) || slot.tasks.iter().any(is_placed)
     }
 
     /// Returns the phase, and the time from which the update's delay counts.
-    fn phase<'a>(
-        &mut self,
-        slot: &'a [Arc<Task>],
-        has_old_task: bool,
-    ) -> (Phase<'a>, Option<Timestamp>) {
+    fn phase<'a>(&self, slot: &SlotView<'a>) -> (Phase<'a>, Option<Timestamp>) {
         let service = self.service;
-        let first_start = || first_new(service, slot).map(|task| began(task));
-        let failed = slot
-            .iter()
-            .filter(|task| counts_as_failed(service, slot, task, self.now));
+        let first_start = || first_new(service, slot.tasks).map(|task| began(task));
+        let has_failed = |task: &&Arc<Task>| counts_as_failed(service, slot.tasks, task, self.now);
+        let failed = slot.tasks.iter().filter(has_failed);
         if let Some(culprit) = failed.rev().max_by_key(|task| task.ended_at) {
             return (Phase::Failed { culprit }, first_start());
         }
 
-        let (old, new) = self.freshness.split(self.store, slot, is_alive);
-        if new.is_empty() && has_old_task {
+        let mut new = slot.new.iter().filter(|task| task.is_alive()).peekable();
+        if new.peek().is_none() && slot.is_outdated {
             return (Phase::Outdated, None);
         }
-        if new.is_empty() {
+        if new.peek().is_none() {
             let has_exited =
-                newest(slot).is_some_and(|task| task.status.state == TaskState::Complete);
+                newest(slot.tasks).is_some_and(|task| task.status.state == TaskState::Complete);
             return (Phase::Done, first_start().filter(|_| has_exited));
         }
 
-        match new.iter().find(|task| is_of_update(service, task)) {
-            None if !old.is_empty() => (Phase::Starting, None),
-            Some(task) if !old.is_empty() || !slot.iter().any(|one| self.has_passed(one)) => {
-                self.phase_of(task)
-            }
+        // Later restarts do not hold the update up. Tasks that crash in turn would never let it end.
+        let has_passed = |task: &Arc<Task>| {
+            is_of_update(service, task)
+                && !task.status.is_interrupted
+                && task.ended_at.since(began(task)) > probation(&self.config)
+        };
+        let has_old = slot.old.iter().any(|task| task.is_alive());
+        match new.find(|task| is_of_update(service, task)) {
+            None if has_old => (Phase::Starting, None),
+            Some(task) if has_old || !slot.tasks.iter().any(has_passed) => self.phase_of(task),
             None | Some(_) => (Phase::Done, None),
         }
-    }
-
-    /// Later restarts do not hold the update up. Tasks that crash in turn would never let it end.
-    fn has_passed(&self, task: &Task) -> bool {
-        is_of_update(self.service, task)
-            && !task.running_since.is_zero()
-            && !task.status.is_interrupted
-            && task.ended_at.since(task.running_since) > probation(&self.config)
     }
 
     fn phase_of(&self, task: &Task) -> (Phase<'static>, Option<Timestamp>) {

@@ -14,10 +14,10 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use super::{Phase, SlotState, config, is_advancing, is_blocked, is_of_update};
+use super::{Phase, SlotState, config, is_advancing, is_of_update};
 use crate::slot::direction::{canaries, is_going_back};
 use crate::slot::drain;
-use crate::slot::{is_alive, is_placed, is_runnable, is_serving};
+use crate::slot::wait::is_blocked;
 use crate::store::constraint::platform_fits;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
@@ -57,28 +57,27 @@ pub(crate) fn queue<'s, 'a>(
         .hindered_tasks(service.id)
         .any(|task| is_blocked(store, task));
     let is_new =
-        |task: &Arc<Task>| is_alive(task) && !is_placed(task) && task.status.error.is_empty();
-    queue.retain(|state| !state.tasks.iter().any(is_new) || !is_waiting && is_included(state));
+        |task: &Arc<Task>| task.is_alive() && !task.is_placed() && task.status.error.is_empty();
+    queue.retain(|state| !state.slot.tasks.iter().any(is_new) || !is_waiting && is_included(state));
 
     queue.sort_by_cached_key(|state| {
         // New canaries take the place of earlier ones, so that only one version is on trial.
-        let runnable = state.tasks.iter().filter(|task| is_runnable(task));
-        let version = missing.and(runnable.map(|task| task.spec_version).max());
+        let version = missing.and(state.slot.runnable().map(|task| task.spec_version).max());
         // A node of another platform holds the update up, so it comes last.
-        let node = state.key.slot.node().and_then(|id| store.node(id));
+        let node = state.slot.key.slot.node().and_then(|id| store.node(id));
         let platforms = &service.spec.task.placement.platforms;
         let is_foreign = node.is_some_and(|node| !platform_fits(platforms, node));
-        let stays = drain::leaving(&draft.store, state.tasks).is_none();
+        let stays = drain::leaving(&draft.store, state.slot.tasks).is_none();
         (
             Reverse(version),
-            state.is_serving(),
+            state.slot.is_serving(),
             stays,
             is_foreign,
-            state.key,
+            state.slot.key,
         )
     });
 
-    let serving = queue.iter().filter(|state| state.is_serving()).count();
+    let serving = queue.iter().filter(|state| state.slot.is_serving()).count();
     let spared = spared(draft, service, states).min(serving as u64);
     let allowed = (queue.len() as u64 - spared).min(missing.unwrap_or(u64::MAX));
     queue.truncate(usize::try_from(allowed).unwrap_or(usize::MAX));
@@ -100,7 +99,7 @@ pub(super) fn missing_canaries(service: &Service, states: &[SlotState<'_>]) -> O
     let reached = states
         .iter()
         .filter(|state| !matches!(state.phase, Phase::Outdated | Phase::Excluded))
-        .filter(|state| state.tasks.iter().any(is_new));
+        .filter(|state| state.slot.tasks.iter().any(is_new));
     Some(wanted.saturating_sub(reached.count() as u64))
 }
 
@@ -118,8 +117,8 @@ fn spared(draft: &mut Draft<'_>, service: &Service, states: &[SlotState<'_>]) ->
     let tested = states
         .iter()
         .filter(|state| state.culprit().is_none())
-        .flat_map(|state| state.tasks)
-        .filter(|task| is_serving(task) && is_of_update(service, task));
+        .flat_map(|state| state.slot.tasks)
+        .filter(|task| task.is_serving() && is_of_update(service, task));
     let first_start = tested.map(|task| task.running_since).min();
     let end = first_start.map(|start| start.after(config.monitor.min(TRIAL)));
     let Some(end) = end.filter(|end| *end > draft.now) else {
@@ -136,7 +135,7 @@ fn spared(draft: &mut Draft<'_>, service: &Service, states: &[SlotState<'_>]) ->
 /// Returns whether the new spec crashed in a slot before the update was resumed, and is on trial there again.
 fn is_retried(service: &Service, state: &SlotState<'_>) -> bool {
     let is_retry = |task: &Arc<Task>| {
-        is_runnable(task) && task.restart.crash_streak > 0 && is_of_update(service, task)
+        task.is_runnable() && task.restart.crash_streak > 0 && is_of_update(service, task)
     };
-    state.is_watched() && state.tasks.iter().any(is_retry)
+    state.is_watched() && state.slot.tasks.iter().any(is_retry)
 }

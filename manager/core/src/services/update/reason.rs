@@ -3,8 +3,8 @@
 use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 
-use crate::slot::restart::has_ended_by_itself;
 use crate::store::Store;
+use crate::store::fate::has_ended_by_itself;
 
 /// Returns the reason why an update, a rollback or a rebalancing has failed because of `task`. Names the
 /// task, its node and its error.

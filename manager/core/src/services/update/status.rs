@@ -14,7 +14,7 @@ use crate::services::revision::{self, Rollback};
 use crate::slot::direction::{
     IN_PROGRESS, has_failed, is_going_back, makes_first_tasks, wanted_canaries,
 };
-use crate::slot::{Eligible, Slots, is_runnable};
+use crate::slot::{Eligible, Slots};
 use crate::store::change::ServicePatch;
 use crate::store::draft::Draft;
 
@@ -113,13 +113,17 @@ fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) -> Option
     }
 
     let mut old = survey(&draft.store, service, slots, draft.now);
-    old.retain(|state| state.has_old_task);
+    old.retain(|state| state.slot.is_outdated && state.phase != Phase::Excluded);
     // After an update with the failure action "continue", old tasks may still be running while
     // the new ones crash. These old tasks alone must not start another update.
     let is_attempt = |task: &Arc<Task>| {
-        is_current(task) && ended.is_some_and(|status| status.failed_slots > 0 || is_runnable(task))
+        is_current(task)
+            && ended.is_some_and(|status| status.failed_slots > 0 || task.is_runnable())
     };
-    if old.iter().all(|state| state.tasks.iter().any(is_attempt)) {
+    if old
+        .iter()
+        .all(|state| state.slot.tasks.iter().any(is_attempt))
+    {
         return None;
     }
 
@@ -214,7 +218,7 @@ pub(crate) fn conclude(
     let may_end = may_end && !Eligible::has_stranded_nodes(&draft.store, service);
     if may_end && !is_watching && !has_more && !is_resting {
         // The completion drops the proven spec, which a task of this plan may still need.
-        let mut tasks = states.iter().flat_map(|state| state.tasks);
+        let mut tasks = states.iter().flat_map(|state| state.slot.tasks);
         if tasks.any(|task| {
             task.spec_version != service.spec_version && draft.base().task(task.id).is_none()
         }) {

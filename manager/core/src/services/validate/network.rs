@@ -11,7 +11,6 @@ use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
 use super::{dns_name, size, subnets};
 use crate::network::allocator;
-use crate::slot::is_runnable;
 use crate::store::Store;
 
 /// Name of the driver option that sets the MTU.
@@ -247,7 +246,7 @@ pub fn network_removal(network: &Network, store: &Store) -> Result<(), Failure> 
     // A rollback would need the network that an unfinished update has left.
     let tasks = store
         .tasks_on_network(network.id)
-        .filter(|task| is_runnable(task));
+        .filter(|task| task.is_runnable());
     let of_tasks = tasks.filter_map(|task| store.service(task.service_id));
     let mut users = store.services_on_network(network.id).chain(of_tasks);
     match users.find(|service| !service.pending_delete) {
@@ -262,7 +261,7 @@ pub fn network_removal(network: &Network, store: &Store) -> Result<(), Failure> 
 /// The removal of a service's last route replaces no tasks, so the mesh would wait for their end.
 fn check_formerly_routed(mesh: &Network, store: &Store) -> Result<(), Failure> {
     let tasks = store.tasks_on_network(mesh.id);
-    let staying = tasks.filter(|task| is_runnable(task) && !allocator::uses_ingress(&task.ports));
+    let staying = tasks.filter(|task| task.is_runnable() && !allocator::uses_ingress(&task.ports));
     let mut users = staying.filter_map(|task| store.service(task.service_id));
     match users.find(|service| !service.pending_delete) {
         Some(user) => Err(Failure::invalid(format!(

@@ -10,7 +10,6 @@ use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::network::routes::secret_named;
 use crate::slot::direction::changes_tasks;
-use crate::slot::is_runnable;
 use crate::store::constraint::Constraint;
 use crate::store::{Store, host_ports, ingress_ports};
 
@@ -139,7 +138,7 @@ fn check_nodes(spec: &ServiceSpec, own: &Service, store: &Store) -> Result<(), F
 
     let tasks = store
         .tasks_of_service(own.id)
-        .filter(|task| is_runnable(task));
+        .filter(|task| task.is_runnable());
     let mut nodes = tasks.filter_map(|task| store.node(task.node_id?));
     match nodes.find(|node| !node.supports(Feature::Routes)) {
         Some(node) => Err(Failure::conflict(format!(

@@ -8,8 +8,7 @@ use shoal_proto::object::{Task, Volume};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
-use super::{is_of_job, present};
-use crate::slot::is_runnable;
+use super::present;
 use crate::slot::restart::is_gone;
 use crate::store::Store;
 use crate::volumes::moves::{
@@ -100,10 +99,13 @@ pub fn awaited_volumes(store: &Store, node: NodeId) -> Vec<&Arc<Volume>> {
 }
 
 fn step(store: &Store, task: &Task) -> Step {
-    if !is_runnable(task) {
+    if !task.is_runnable() {
         return Step::Stopping;
     }
-    if is_of_job(store, task) {
+    if store
+        .service(task.service_id)
+        .is_some_and(|service| service.spec.mode.is_job())
+    {
         return Step::Finishing;
     }
     if task.slot().node().is_some() {
@@ -116,7 +118,7 @@ fn step(store: &Store, task: &Task) -> Step {
     }
 
     let mut slot = store.tasks_of_slot(task.service_id, task.slot);
-    let Some(next) = slot.find(|other| other.id != task.id && is_runnable(other)) else {
+    let Some(next) = slot.find(|other| other.id != task.id && other.is_runnable()) else {
         return Step::Queued;
     };
     let error = next.status.error.clone();

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use shoal_proto::object::{Task, Usage};
 use shoal_proto::spec::Mount;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Origin;
 
-use crate::store::homes::has_run;
+use crate::store::fate::has_run;
 use crate::store::{Home, Store};
 
 impl Store {
@@ -94,7 +93,7 @@ impl Store {
 }
 
 fn holds_volumes(task: &Task) -> bool {
-    (task.desired_state <= TaskState::Running || task.is_on_standby)
-        && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
+    (task.is_runnable() || task.is_on_standby)
+        && task.is_on_node()
         && task.spec.container.named_volumes().next().is_some()
 }

@@ -13,25 +13,10 @@ use shoal_proto::volume::{Origin, Storage};
 
 use super::ties::names_plugin;
 use crate::store::Store;
-use crate::store::homes::has_run;
+use crate::store::fate::{has_run, may_have_written};
 
 /// Number of users from which a volume drops those of removed services, and takes no further slots of a job.
 const MANY_USERS: usize = 64;
-
-/// Returns whether a task that has ended without counting as running may have written data nevertheless.
-fn may_have_written(before: &Task, after: &Task) -> bool {
-    let status = &after.status;
-    let has_exited = status
-        .container
-        .as_ref()
-        .is_some_and(|one| one.exit_code.is_some());
-    match status.state {
-        TaskState::Rejected => false,
-        TaskState::Failed => has_exited || status.is_interrupted,
-        TaskState::Shutdown => has_exited || before.status.state >= TaskState::Starting,
-        _ => true,
-    }
-}
 
 impl Store {
     /// Returns the service of a slot that still belongs to its volume.
@@ -93,7 +78,7 @@ impl Store {
 
         let becomes = |task: &Task, is: fn(&Task) -> bool| is(task) && !before.is_some_and(is);
         // A replaced task on a node that was lost may report its start late. The slot has moved on by then.
-        let is_current = after.desired_state <= TaskState::Running || after.is_on_standby;
+        let is_current = after.is_runnable() || after.is_on_standby;
         let starts = is_current && becomes(after, has_run);
         if starts {
             self.leave_others(now, after);
@@ -105,10 +90,8 @@ impl Store {
         if starts {
             self.enter(now, after, Usage::Using);
         } else if becomes(after, |task| task.status.state.is_terminal()) {
-            let has_written =
-                has_run(after) || before.is_some_and(|old| may_have_written(old, after));
-            self.end_arrival(now, after, has_written);
-        } else if becomes(after, |task| task.status.state >= TaskState::Assigned) {
+            self.end_arrival(now, after, may_have_written(before, after));
+        } else if becomes(after, |task| task.is_placed()) {
             self.note_departure(now, after);
             self.enter(now, after, Usage::Arriving);
         }
@@ -117,9 +100,7 @@ impl Store {
         {
             self.note_shared(now, after);
         }
-        if after.desired_state == TaskState::Remove
-            && before.is_some_and(|old| old.desired_state <= TaskState::Running)
-        {
+        if after.desired_state == TaskState::Remove && before.is_some_and(|old| old.is_runnable()) {
             self.vacate(now, after);
         }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::object::{MoveFailure, Service, Slot, Task, Usage, Volume, VolumeMove};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Storage;
 
 use super::{may_be_tied, setback};
@@ -128,11 +127,7 @@ impl<'a> Member<'a> {
 
     /// Returns the task with whose spec the slot goes on after a move; `None` if the slot is idle.
     pub(crate) fn leading(&self) -> Option<&'a Arc<Task>> {
-        let wanted = self
-            .tasks
-            .iter()
-            .copied()
-            .filter(|task| task.desired_state <= TaskState::Running);
+        let wanted = self.tasks.iter().copied().filter(|task| task.is_runnable());
         wanted.max_by_key(|task| (task.node_id.is_none(), task.status.state, task.spec_version))
     }
 }
