@@ -197,6 +197,17 @@ impl Keeper {
                 let origin = Origin::EmptySlot(source);
                 return fill(draft, &self.service, key, slot, TaskState::Running, origin);
             }
+            Some(Step::Prepare(task)) => {
+                draft.set_desired(task, TaskState::Shutdown);
+                return fill(
+                    draft,
+                    &self.service,
+                    key,
+                    slot,
+                    TaskState::Ready,
+                    Origin::Update,
+                );
+            }
             Some(Step::Wait(due, at)) => draft.wake(due, at),
             None => {}
         }

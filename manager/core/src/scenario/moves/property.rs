@@ -110,6 +110,16 @@ proptest! {
     }
 }
 
+#[test]
+fn the_planners_rest_while_neither_spec_can_reach_the_volume() {
+    let steps = [
+        (Event::Crash, 1, 1),
+        (Event::Lose, 1, 0),
+        (Event::Exclude, 1, 1),
+    ];
+    check(UpdateOrder::StopFirst, &steps);
+}
+
 fn check(order: UpdateOrder, steps: &[(Event, u8, u8)]) {
     let mut site = Site::with(|db| {
         db.update = Some(UpdateConfig {

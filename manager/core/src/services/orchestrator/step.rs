@@ -44,6 +44,8 @@ pub(super) enum Step<'a> {
     Replace(Vec<(&'a Arc<Task>, Replacement)>),
     /// The slot gets a task beside its blocked one.
     Refill(Source),
+    /// This task of an update gives way to one that is only prepared.
+    Prepare(&'a Arc<Task>),
     Wait(Due, Timestamp),
 }
 
@@ -311,12 +313,16 @@ impl Rules<'_> {
         let store = self.store;
         let [old, new] = slot.living();
         let stops_first = order(self.service) == UpdateOrder::StopFirst;
-        // After a change of the order from start-first, only a prepared task can take over the room of the old one.
+        // After a refill or a change of the order, the new task would start beside the old one as soon as it has a node.
         let is_stale = |task: &&Arc<Task>| {
             stops_first && task.desired_state == TaskState::Running && !task.is_placed()
         };
-        if let Some(step) = stop(new.iter().copied().filter(is_stale)) {
-            return Some(step);
+        if let Some(task) = new.iter().copied().find(is_stale) {
+            // The update's next attempt keeps only an old task with a node. Any other would be refilled without end.
+            return Some(match old.iter().any(|old| old.is_placed()) {
+                true => Step::Stop(vec![task]),
+                false => Step::Prepare(task),
+            });
         }
 
         // A restart delay keeps the new task from starting.
