@@ -8,8 +8,6 @@ use shoal_manager_core::network::routes::presented;
 use shoal_manager_core::store::Store;
 use shoal_proto::time::Timestamp;
 
-
-
 /// Returns the states of all hosts with HTTPS. Checks the key of each own certificate, which takes some time.
 pub fn statuses(store: &Store, now: Timestamp) -> Statuses {
     certificates::statuses(store, now, |host| {

@@ -6,8 +6,8 @@ mod request;
 use std::time::Duration;
 
 use shoal_manager::duty::problems::voters;
-use shoal_manager_core::report::problems::{self, Outside};
 use shoal_manager::{ManagerHandle, MemberStatus};
+use shoal_manager_core::report::problems::{self, Outside};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::problem::Problem;

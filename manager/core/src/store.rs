@@ -23,6 +23,7 @@ mod counts;
 mod difference;
 mod digest;
 pub(crate) mod draft;
+pub(crate) mod fate;
 mod images;
 mod index;
 mod kinds;
@@ -72,9 +73,9 @@ pub(crate) use tests::check_indexes;
 
 use self::change::{Object, ObjectKey};
 use address::AddressSpace;
-use old::former_homes::FormerHomes;
 use index::{Index, PlacementCount};
 use log::ChangeLog;
+use old::former_homes::FormerHomes;
 use table::Table;
 use volumes::VolumeIndex;
 
@@ -125,6 +126,11 @@ impl Store {
 
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.find(id)
+    }
+
+    /// Returns `None` if the task has no node yet, or its node was removed.
+    pub fn node_of(&self, task: &Task) -> Option<&Node> {
+        self.node(task.node_id?).map(Arc::as_ref)
     }
 
     /// Returns the hostname of a node for messages to users, or its id if the hostname is not known.

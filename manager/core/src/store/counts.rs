@@ -87,9 +87,7 @@ pub(super) fn is_notable(task: &Task) -> bool {
 }
 
 pub(super) fn is_hindered(task: &Task) -> bool {
-    !task.status.error.is_empty()
-        && task.status.state < TaskState::Running
-        && task.desired_state <= TaskState::Running
+    !task.status.error.is_empty() && task.status.state < TaskState::Running && task.is_runnable()
 }
 
 /// Orders the tasks that have an error or have completed by their ends. Those that have not ended come last.
@@ -104,7 +102,7 @@ fn notable_key(task: &Task) -> Option<(ServiceId, Option<Timestamp>, TaskId)> {
 }
 
 fn is_wanted(task: &Task) -> bool {
-    task.desired_state <= TaskState::Running && !task.is_on_standby
+    task.is_runnable() && !task.is_on_standby
 }
 
 /// Returns the time after which a task that has not moved on is late; `None` if it has no step to take.
@@ -143,7 +141,7 @@ impl Counts {
 
         let wanted = |task: &Task| {
             let node = task.slot().node()?;
-            (task.desired_state <= TaskState::Running).then_some((task.service_id, node))
+            (task.is_runnable()).then_some((task.service_id, node))
         };
         let (emptied, entered) = self
             .wanted_on
@@ -306,7 +304,7 @@ pub(super) fn check(store: &Store) {
 
         let nodes: OrdSet<NodeId> = store
             .tasks_of_service(id)
-            .filter(|task| task.desired_state <= TaskState::Running)
+            .filter(|task| task.is_runnable())
             .filter_map(|task| task.slot().node())
             .collect();
         assert_eq!(store.wanted_nodes(id), nodes.len() as u64);

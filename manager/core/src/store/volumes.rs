@@ -44,11 +44,6 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
     next
 }
 
-/// A task that never became healthy has no data that would be worth a tie to its node.
-pub(super) fn has_run(task: &Task) -> bool {
-    !task.running_since.is_zero() || task.status.state == TaskState::Complete
-}
-
 /// Returns whether both tasks of a slot write to one local volume.
 pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
     let is_written = |name: &str| {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_manager::duty::problems::find;
+use shoal_manager_core::report::problems::{Outside, find};
 use shoal_manager_core::store::Store;
 use shoal_proto::problem::Problem;
 use shoal_proto::receiver::Message;
@@ -29,7 +29,11 @@ pub(crate) struct Messages {
 
 /// Leaves out the problems that only the raft group shows.
 fn listed(store: &Store, now: Timestamp) -> Vec<Problem> {
-    find(store, Some(&[]), outside::certificates(store, now), now)
+    let outside = Outside {
+        voters: Some(Vec::new()),
+        certificates: outside::certificates(store, now),
+    };
+    find(store, &outside, now)
 }
 
 impl Messages {

@@ -14,7 +14,7 @@ use super::TaskCounts;
 use super::slot::{SlotState, judge};
 use crate::report::trouble::Kind;
 use crate::services::update::blocked_task;
-use crate::slot::{Eligible, is_runnable, tasks_in};
+use crate::slot::{Eligible, tasks_in};
 use crate::store::plan::SlotKey;
 use crate::store::{Store, start_deadline};
 use crate::volumes::moves::awaits_move;
@@ -94,7 +94,7 @@ impl TaskHealth {
             slot,
         };
         let tasks = tasks_in(store, key);
-        let is_counted = slot.node().is_none() || tasks.iter().any(|task| is_runnable(task));
+        let is_counted = slot.node().is_none() || tasks.iter().any(|task| task.is_runnable());
         let (state, task) = judge(store, service, &tasks, now);
         if state == SlotState::Done {
             self.done.insert(slot);

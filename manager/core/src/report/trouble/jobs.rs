@@ -9,8 +9,8 @@ use shoal_proto::object::{Service, Slot, Task};
 
 use super::services::about;
 use super::{Kind, Trouble};
-use crate::scheduler::awaited_writer;
 use crate::services::job::{describe_failed, fits_a_node, name_slots};
+use crate::slot::wait::awaited_writer;
 use crate::store::Store;
 use crate::volumes::wait_of;
 

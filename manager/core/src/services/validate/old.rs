@@ -6,7 +6,6 @@ use shoal_proto::object::Service;
 use shoal_proto::spec::ServiceSpec;
 
 use crate::slot::direction::changes_tasks;
-use crate::slot::is_runnable;
 use crate::store::Store;
 
 /// Fails if the first route would lead to tasks that stay on a node without a proxy.
@@ -21,7 +20,7 @@ pub(super) fn check_routed_nodes(
 
     let tasks = store
         .tasks_of_service(own.id)
-        .filter(|task| is_runnable(task));
+        .filter(|task| task.is_runnable());
     let mut nodes = tasks.filter_map(|task| store.node(task.node_id?));
     match nodes.find(|node| !node.supports(Feature::Routes)) {
         Some(node) => Err(Failure::conflict(format!(
