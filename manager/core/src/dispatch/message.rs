@@ -9,7 +9,6 @@ mod old;
 use std::sync::Arc;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
-use shoal_proto::codec;
 use shoal_proto::compact::Part;
 use shoal_proto::object::Task;
 use shoal_proto::wire::PackedAssignments;

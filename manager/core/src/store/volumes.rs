@@ -14,7 +14,6 @@ use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{OtherCopy, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 

@@ -66,7 +66,9 @@ impl<'a> ServiceHealth<'a> {
             }
             let error = error_of(store, service, task);
             if !error.is_empty() && is_up_to_date(store, task, service) {
-                recent_failures += usize::from(has_failed(task) && !is_old);
+                let has_failed =
+                    matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+                recent_failures += usize::from(has_failed && !is_old);
                 newest_error = newest_error.max(Some((task.meta.created_at, error)));
             }
         }
@@ -86,19 +88,17 @@ impl<'a> ServiceHealth<'a> {
     }
 }
 
-fn has_failed(task: &Task) -> bool {
-    matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-}
-
 /// Returns why a task has ended or cannot start; empty for all other tasks.
 fn error_of<'a>(store: &Store, service: &Service, task: &'a Task) -> &'a str {
-    let is_lost = |node| is_gone(store.node(node).map(Arc::as_ref));
-    let is_pending = task.status.state < TaskState::Running
-        && task.desired_state < TaskState::Shutdown
-        && !task.node_id.is_some_and(is_lost);
-    let has_exited = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
-
-    match is_pending || has_exited || has_failed(task) {
+    let counts = match task.status.state {
+        TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Complete => !service.spec.mode.is_job(),
+        state => {
+            let is_away = task.node_id.is_some() && is_gone(store.node_of(task));
+            state < TaskState::Running && task.desired_state < TaskState::Shutdown && !is_away
+        }
+    };
+    match counts {
         true => tasks::error_of(task),
         false => "",
     }

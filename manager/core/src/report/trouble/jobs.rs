@@ -5,7 +5,7 @@
 //! outlasts the history of tasks and runs, and the check of a healthy job reads no task.
 
 use shoal_proto::job::RunState;
-use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::object::{Service, Slot};
 
 use super::services::about;
 use super::{Kind, Trouble};
@@ -84,17 +84,18 @@ fn hindered(store: &Store, service: &Service) -> Option<Trouble> {
         "no node suits the job".to_owned()
     } else {
         let mut tasks = store.hindered_tasks(service.id);
-        let task = tasks.find(|task| !waits_for_data(store, task))?;
+        // A wait for a volume ends by itself, or is a trouble with data.
+        let task = tasks.find(|task| {
+            store
+                .ties(task)
+                .volumes
+                .iter()
+                .all(|one| one.moving.is_none())
+                && wait_of(store, task).is_none()
+                && awaited_writer(store, task).is_none()
+        })?;
         let slot = name_slots(store, &[task.slot()]);
         format!("the task of {slot} cannot start: {}", task.status.error)
     };
     Some(about(service, Kind::JobHindered, "is stuck", &detail))
-}
-
-/// Returns whether the task waits for a volume. Such a wait ends by itself, or is a trouble with data.
-fn waits_for_data(store: &Store, task: &Task) -> bool {
-    let ties = store.ties(task);
-    ties.volumes.iter().any(|volume| volume.moving.is_some())
-        || wait_of(store, task).is_some()
-        || awaited_writer(store, task).is_some()
 }

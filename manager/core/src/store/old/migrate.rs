@@ -51,7 +51,12 @@ impl Store {
         }
 
         // Readers, global services and tasks that have not started yet have no homes.
-        for task in Vec::from_iter(self.tasks().filter(|task| holds_volumes(task)).cloned()) {
+        let holders = self.tasks().filter(|task| {
+            (task.is_runnable() || task.is_on_standby)
+                && task.is_on_node()
+                && task.spec.container.named_volumes().next().is_some()
+        });
+        for task in Vec::from_iter(holders.cloned()) {
             let usage = if has_run(&task) {
                 Usage::Using
             } else {
@@ -90,10 +95,4 @@ impl Store {
             self.set_usage(now, volume, next, Some(usage));
         }
     }
-}
-
-fn holds_volumes(task: &Task) -> bool {
-    (task.is_runnable() || task.is_on_standby)
-        && task.is_on_node()
-        && task.spec.container.named_volumes().next().is_some()
 }
