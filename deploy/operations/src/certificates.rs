@@ -1,7 +1,5 @@
 //! The state of own certificates, which the manager's core cannot read.
 
-use std::time::Duration;
-
 use shoal_acme::inspect;
 use shoal_manager_core::network::certificates::{self, Period, Statuses};
 use shoal_manager_core::network::routes::presented;
