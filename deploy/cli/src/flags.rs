@@ -4,6 +4,29 @@
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Command};
 
+/// Kinds of switches beyond the plain one, for use in `#[arg(...)]`.
+pub(crate) trait Switch {
+    /// Takes `--flag`, `--flag=true` and `--flag=false`. The field is `None` without the flag.
+    fn true_or_false(self) -> Self;
+
+    /// Is on unless the user gives `--flag=false`.
+    fn on_by_default(self) -> Self;
+}
+
+impl Switch for Arg {
+    fn true_or_false(self) -> Self {
+        self.action(ArgAction::Set)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true")
+            .value_name("BOOL")
+    }
+
+    fn on_by_default(self) -> Self {
+        self.true_or_false().default_value("true")
+    }
+}
+
 /// Applies docker's parsing rules to a command and all its subcommands. The result is used for
 /// parsing only. Help is printed from the original command, which shows switches without a value.
 pub(crate) fn adapt(command: Command) -> Command {

@@ -11,6 +11,7 @@ use super::client::{Client, Scope};
 use super::contexts::store as contexts;
 use super::credentials::config_file::ConfigFile;
 use super::exit::fail;
+use super::flags::Switch as _;
 use super::output;
 
 /// Sockets that are tried if the user names no daemon, in this order. The daemon listens on the
@@ -28,12 +29,10 @@ pub(crate) struct HostFlags {
     #[arg(short, long, value_name = "NAME")]
     context: Option<String>,
     /// Use TLS; implied by --tlsverify [env: DOCKER_TLS]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-        default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, value_parser = BoolishValueParser::new(), true_or_false())]
     tls: Option<bool>,
     /// Use TLS and verify the daemon's certificate [env: DOCKER_TLS_VERIFY]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-        default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, value_parser = BoolishValueParser::new(), true_or_false())]
     tlsverify: Option<bool>,
     /// Trust only certificates that this authority has signed [default: ca.pem in DOCKER_CERT_PATH
     /// or ~/.docker]

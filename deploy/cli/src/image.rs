@@ -23,6 +23,7 @@ use super::client::escape;
 use super::container::lifecycle::PruneAllArgs;
 use super::context::Context;
 use super::exit::{Failures, fail};
+use super::flags::Switch as _;
 use super::human;
 use super::image_build::BuildArgs;
 use super::listing::{Listing, Row, row};
@@ -259,16 +260,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long)]
     format: Option<String>,
     /// Print sizes and dates in human-readable format
-    #[arg(
-        short = 'H',
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(short = 'H', long, on_by_default())]
     human: bool,
     /// Don't truncate output
     #[arg(long)]

@@ -13,6 +13,7 @@ use super::client::{Filters, escape};
 use super::container::lifecycle::{self, PruneArgs};
 use super::context::Context;
 use super::exit::Failures;
+use super::flags::Switch as _;
 use super::human::short_id;
 use super::listing::{Listing, Row, row, with_labels};
 use super::output;
@@ -150,22 +151,10 @@ struct CreateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     ipam_opt: Vec<String>,
     /// Enable or disable IPv4 address assignment
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     ipv6: Option<bool>,
     /// Set metadata on a network
     #[arg(long, value_name = "KEY=VALUE")]

@@ -18,6 +18,7 @@ use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 use super::client::Request;
 use super::context::Context;
 use super::exit::fail;
+use super::flags::Switch as _;
 use super::output;
 use super::parse::duration;
 use super::settings::SettingFlags;
@@ -56,13 +57,7 @@ enum SwarmCommand {
 #[derive(Debug, Clone, Default, Args)]
 struct SpecFlags {
     /// Require an unlock key to start a stopped manager
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     autolock: Option<bool>,
     /// Validity period for node certificates (default 2160h0m0s)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
@@ -127,11 +122,9 @@ fn update<'a>(
     Ok(request.body(swarm.spec_json_of(&changed)?))
 }
 
-/// Initialize a swarm
+/// Flags of `swarm init` and `swarm join` that describe this node.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
-  shoal swarm init --advertise-addr 192.0.2.1")]
-struct InitArgs {
+struct NodeFlags {
     /// Advertised address (format: <ip|interface>[:port])
     #[arg(
         long,
@@ -154,6 +147,15 @@ struct InitArgs {
         hide_default_value = true
     )]
     data_path_addr: String,
+}
+
+/// Initialize a swarm
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal swarm init --advertise-addr 192.0.2.1")]
+struct InitArgs {
+    #[command(flatten)]
+    node: NodeFlags,
     /// Port to use for data path traffic (1024 - 49151; 0 = 4789)
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     data_path_port: u32,
@@ -178,15 +180,15 @@ impl InitArgs {
         let lists = self.default_addr_pool.iter();
         let pools = lists.flat_map(|list| list.split(','));
         Ok(InitBody {
-            listen_addr: self.listen_addr.clone(),
-            advertise_addr: self.advertise_addr.clone(),
-            data_path_addr: self.data_path_addr.clone(),
+            listen_addr: self.node.listen_addr.clone(),
+            advertise_addr: self.node.advertise_addr.clone(),
+            data_path_addr: self.node.data_path_addr.clone(),
             data_path_port: self.data_path_port,
             default_addr_pool: pools.map(str::to_owned).collect(),
             subnet_size: self.default_addr_pool_mask_length,
             force_new_cluster: self.force_new_cluster,
             auto_lock_managers: self.spec.autolock.unwrap_or_default(),
-            availability: self.availability.clone(),
+            availability: self.node.availability.clone(),
             spec,
         })
     }
@@ -250,28 +252,8 @@ struct JoinArgs {
     /// Token for entry into the swarm
     #[arg(long)]
     token: String,
-    /// Advertised address (format: <ip|interface>[:port])
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        default_value = "",
-        hide_default_value = true
-    )]
-    advertise_addr: String,
-    /// Listen address (format: <ip|interface>[:port])
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:2377")]
-    listen_addr: String,
-    /// Availability of the node ("active", "pause", "drain")
-    #[arg(long, default_value = "active", value_parser = ["active", "pause", "drain"])]
-    availability: String,
-    /// Address or interface to use for data path traffic (format: <ip|interface>)
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        default_value = "",
-        hide_default_value = true
-    )]
-    data_path_addr: String,
+    #[command(flatten)]
+    node: NodeFlags,
     /// Address of a manager
     #[arg(value_name = "HOST:PORT")]
     remote: String,
@@ -280,12 +262,12 @@ struct JoinArgs {
 impl JoinArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let body = json!(JoinBody {
-            listen_addr: self.listen_addr,
-            advertise_addr: self.advertise_addr,
-            data_path_addr: self.data_path_addr,
+            listen_addr: self.node.listen_addr,
+            advertise_addr: self.node.advertise_addr,
+            data_path_addr: self.node.data_path_addr,
             remote_addrs: vec![self.remote],
             join_token: self.token,
-            availability: self.availability,
+            availability: self.node.availability,
         });
         context.client.post("/swarm/join").body(body).done().await?;
         let info = context.info().await?;

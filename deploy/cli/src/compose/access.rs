@@ -8,6 +8,7 @@ use clap::Args;
 use super::Compose;
 use crate::client::status_of;
 use crate::container::{copy, exec};
+use crate::flags::Switch as _;
 use crate::look::Look as _;
 use crate::{output, table, terminal};
 
@@ -21,15 +22,13 @@ pub(super) struct ProcessFlags {
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(super) env: Vec<String>,
     /// Pass standard input to the command (default: true)
-    #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
+    #[arg(short, long, true_or_false())]
     interactive: Option<bool>,
     /// Allocate no pseudo-TTY
     #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
     /// Allocate a pseudo-TTY if input and output are terminals (default: true)
-    #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
+    #[arg(short, long, true_or_false())]
     tty: Option<bool>,
     /// Username or UID (format: "<name|uid>[:<group|gid>]")
     #[arg(short, long)]

@@ -12,6 +12,7 @@ use super::Compose;
 use super::scope::is_orphan;
 use crate::client::Filters;
 use crate::container::list::container_row;
+use crate::flags::Switch as _;
 use crate::listing::{Listing, Row, row};
 use crate::look::Look as _;
 use crate::output;
@@ -79,8 +80,7 @@ pub(super) struct PsArgs {
     #[arg(long)]
     no_trunc: bool,
     /// Show containers whose services are not in the files (default: true)
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
+    #[arg(long, true_or_false())]
     orphans: Option<bool>,
     /// Only display container IDs
     #[arg(short, long)]

@@ -18,6 +18,7 @@ use shoal_compose::model::{Watch, WatchAction};
 use super::order::side_by_side;
 use super::scope::{of_project, replicas_of};
 use super::{Compose, converge, hooks, images};
+use crate::flags::Switch as _;
 use crate::output;
 use notifier::Notifier;
 use tree::{Changes, Snapshot, Tree};
@@ -35,8 +36,7 @@ pub(super) struct WatchArgs {
     #[arg(long)]
     no_up: bool,
     /// Remove the project's images without a name after a rebuild (default: true)
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
+    #[arg(long, true_or_false())]
     prune: Option<bool>,
     /// Do not show the steps of builds
     #[arg(long)]

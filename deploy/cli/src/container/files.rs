@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::archive_file::{Keep, save_to};
 use crate::client::escape;
 use crate::context::Context;
+use crate::flags::Switch as _;
 use crate::human::printable;
 use crate::image::split_name;
 use crate::look::Look as _;
@@ -28,16 +29,7 @@ pub(crate) struct CommitArgs {
     #[arg(short, long)]
     message: Option<String>,
     /// Pause container during commit
-    #[arg(
-        short,
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(short, long, on_by_default())]
     pause: bool,
     /// Container name or ID
     container: String,

@@ -6,6 +6,7 @@ use clap::Args;
 use shoal_api_types::{Mount, Ulimit};
 use shoal_proto::bandwidth::Bandwidth;
 
+use crate::flags::Switch as _;
 use crate::image::pull::PullFlags;
 use crate::parse::optional::OrEmpty;
 use crate::parse::{limit, mount, pair, size};
@@ -84,13 +85,7 @@ pub(crate) struct ContainerOptions {
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
     /// Run an init inside the container that forwards signals and reaps processes
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     pub(crate) init: Option<bool>,
     /// Restart policy to apply when a container exits (no, always, unless-stopped,
     /// on-failure[:max])

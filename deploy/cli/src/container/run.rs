@@ -14,6 +14,7 @@ use crate::client::stream::Hijacked;
 use crate::client::{escape, status_of};
 use crate::context::Context;
 use crate::exit::{fail, is_silent, silent};
+use crate::flags::Switch as _;
 use crate::look::{Look as _, set};
 use crate::parse::optional::given;
 use crate::{look, output, terminal};
@@ -35,15 +36,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "KEYS")]
     detach_keys: Option<String>,
     /// Proxy received signals to the process
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, on_by_default())]
     sig_proxy: bool,
     #[command(flatten)]
     options: ContainerOptions,
@@ -420,15 +413,7 @@ pub(crate) struct AttachArgs {
     #[arg(long)]
     no_stdin: bool,
     /// Proxy all received signals to the process
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, on_by_default())]
     sig_proxy: bool,
     /// Container name or ID
     container: String,

@@ -4,6 +4,7 @@
 use clap::Args;
 
 use super::settings::ServiceSettings;
+use crate::flags::Switch as _;
 use crate::parse::{duration, size};
 
 /// Flags that change a service's spec. `None` leaves the field of the spec unchanged.
@@ -90,32 +91,13 @@ pub(crate) struct SpecFlags {
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) log_opt: Vec<String>,
     /// Use an init inside each service container to forward signals and reap processes
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     pub(crate) init: Option<bool>,
     /// Mount the container's root filesystem as read only
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     pub(crate) read_only: Option<bool>,
     /// Allocate a pseudo-TTY
-    #[arg(
-        short,
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(short, long, true_or_false())]
     pub(crate) tty: Option<bool>,
     /// Service container isolation mode (Windows only)
     #[arg(long, hide = true)]
