@@ -22,6 +22,7 @@ use serde_json::Value;
 use super::client::escape;
 use super::container::lifecycle::PruneAllArgs;
 use super::context::Context;
+use super::each;
 use super::exit::{Failures, fail};
 use super::flags::Switch as _;
 use super::human;
@@ -135,18 +136,11 @@ struct InspectArgs {
 impl InspectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let platform = self.platform.document(&context.client, 49).await?;
-        let mut failures = Failures::default();
-        let mut images = Vec::new();
-        for name in &self.images {
+        each::inspect(self.format.as_deref(), &self.images, &|name| {
             let request = context.client.get(format!("/images/{}/json", path(name)));
-            let image = request
-                .query_some("platform", platform.as_ref())
-                .json()
-                .await;
-            images.extend(failures.keep(image));
-        }
-        output::inspected(self.format.as_deref(), &images)?;
-        failures.finish()
+            request.query_some("platform", platform.as_ref())
+        })
+        .await
     }
 }
 

@@ -35,6 +35,7 @@ mod contexts;
 mod credentials;
 mod dashboard;
 mod doctor;
+mod each;
 pub mod exit;
 mod flags;
 mod grammar;

@@ -12,7 +12,7 @@ use shoal_api_types::{
 use super::client::{Filters, escape};
 use super::container::lifecycle::{self, PruneArgs};
 use super::context::Context;
-use super::exit::Failures;
+use super::each;
 use super::flags::Switch as _;
 use super::human::short_id;
 use super::listing::{Listing, Row, row, with_labels};
@@ -430,17 +430,11 @@ struct InspectArgs {
 
 impl InspectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = Failures::default();
-        let mut networks = Vec::new();
-        for name in &self.networks {
-            let request = context
-                .client
-                .get(format!("/networks/{}", escape(name)))
-                .query_if("verbose", self.verbose);
-            networks.extend(failures.keep(request.json().await));
-        }
-        output::inspected(self.format.as_deref(), &networks)?;
-        failures.finish()
+        each::inspect(self.format.as_deref(), &self.networks, &|name| {
+            let request = context.client.get(format!("/networks/{}", escape(name)));
+            request.query_if("verbose", self.verbose)
+        })
+        .await
     }
 }
 
@@ -528,7 +522,7 @@ struct RmArgs {
 impl RmArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let force = self.force;
-        lifecycle::each_found(&self.networks, |name| async move {
+        each::found(&self.networks, |name| async move {
             match context
                 .client
                 .delete(format!("/networks/{}", escape(&name)))

@@ -7,12 +7,11 @@ use jiff::Timestamp;
 use shoal_api_types::{ListedReceiver, NewReceiver};
 use shoal_proto::receiver::Form;
 
-use crate::client::{Request, escape};
+use crate::client::escape;
 use crate::context::Context;
-use crate::exit::Failures;
-use crate::human;
 use crate::listing::{Listing, Row, row};
 use crate::output;
+use crate::{each, human};
 
 const PATH: &str = "/shoal/v1/receivers";
 /// More than the longest URL, so that the daemon names the limit.
@@ -94,22 +93,19 @@ impl NotifyArgs {
                 name,
                 url,
             } => {
-                add(
-                    context,
-                    &name,
-                    url,
-                    form.or(heartbeat.then_some(Form::Heartbeat)),
-                )
-                .await
+                let form = form.or(heartbeat.then_some(Form::Heartbeat));
+                add(context, &name, url, form).await
             }
             NotifyCommand::Ls { format, quiet } => {
                 let all: Vec<ListedReceiver> = client.get(PATH).decode().await?;
                 let rows = all.into_iter().map(|one| receiver_row(one, context.now()));
                 LISTING.print(format.as_deref(), quiet, rows.collect())
             }
-            NotifyCommand::Rm { names } => for_each(&names, |path| client.delete(path)).await,
+            NotifyCommand::Rm { names } => {
+                each::in_turn(&names, &|name| client.delete(path_of(name))).await
+            }
             NotifyCommand::Test { names } => {
-                for_each(&names, |path| client.post(path + "/test")).await
+                each::in_turn(&names, &|name| client.post(path_of(name) + "/test")).await
             }
         }
     }
@@ -141,18 +137,6 @@ fn read_url() -> anyhow::Result<String> {
     let mut input = std::io::stdin().take(LONGEST_INPUT_BYTES);
     input.read_to_end(&mut bytes)?;
     Ok(shoal_proto::text::decode(&bytes).trim().to_owned())
-}
-
-async fn for_each<'a>(
-    names: &[String],
-    request: impl Fn(String) -> Request<'a>,
-) -> anyhow::Result<()> {
-    let mut failures = Failures::default();
-    for name in names {
-        let done = request(path_of(name)).done().await;
-        failures.keep(done.and_then(|()| output::line(name)));
-    }
-    failures.finish()
 }
 
 fn receiver_row(receiver: ListedReceiver, now: Timestamp) -> Row {

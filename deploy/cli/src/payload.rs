@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use shoal_api_types::{Accepted, Document, Driver, Payload, PayloadSpec};
 
 use super::client::{Filters, escape};
-use super::container::lifecycle;
 use super::context::Context;
+use super::each;
 use super::exit::Failures;
 use super::human::{self, printable, printable_json};
 use super::listing::{Listing, Row, row, with_labels};
@@ -158,14 +158,8 @@ impl PayloadArgs {
             PayloadCommand::Inspect(args) => args.run(context, kind).await,
             PayloadCommand::Ls(args) => args.run(context, kind).await,
             PayloadCommand::Rm(args) => {
-                lifecycle::each(&args.names, |name| async move {
-                    context
-                        .client
-                        .delete(format!("/{}/{}", kind.path(), escape(&name)))
-                        .done()
-                        .await
-                })
-                .await
+                let path = |name: &str| format!("/{}/{}", kind.path(), escape(name));
+                each::at_once(&args.names, &|name| context.client.delete(path(name))).await
             }
         }
     }

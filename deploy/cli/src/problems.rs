@@ -8,9 +8,9 @@ use shoal_api_types::ListedProblem;
 use shoal_proto::duration;
 
 use crate::context::Context;
-use crate::exit::{self, Failures};
+use crate::exit;
 use crate::human::{self, printable};
-use crate::output;
+use crate::{each, output};
 
 const PATH: &str = "/shoal/v1/problems";
 const EXIT_PROBLEMS: i32 = 1;
@@ -67,13 +67,11 @@ impl ProblemsArgs {
 }
 
 async fn mute(context: &Context, ids: &[String], seconds: u64) -> anyhow::Result<()> {
-    let mut failures = Failures::default();
-    for id in ids {
+    each::in_turn(ids, &|id| {
         let request = context.client.post(format!("{PATH}/mute"));
-        let request = request.query("id", id).query("seconds", seconds);
-        failures.keep(request.done().await.and_then(|()| output::line(id)));
-    }
-    failures.finish()
+        request.query("id", id).query("seconds", seconds)
+    })
+    .await
 }
 
 async fn list(context: &Context, format: Option<&str>) -> anyhow::Result<()> {

@@ -8,10 +8,9 @@ use shoal_api_types::{LocalAuthority, RouteCertificate, RouteEntry, RouteList};
 
 use crate::client::escape;
 use crate::context::Context;
-use crate::exit::Failures;
 use crate::human::{self, printable};
 use crate::listing::{Listing, Row, row};
-use crate::output;
+use crate::{each, output};
 
 const PATH: &str = "/shoal/v1/routes";
 
@@ -87,14 +86,8 @@ impl RouteArgs {
             }
             RouteCommand::Ls { format, quiet } => list(context, format.as_deref(), quiet).await,
             RouteCommand::Retry { hosts } => {
-                let mut failures = Failures::default();
-                for host in &hosts {
-                    let request = context
-                        .client
-                        .post(format!("{PATH}/{}/retry", escape(host)));
-                    failures.keep(request.done().await.and_then(|()| output::line(host)));
-                }
-                failures.finish()
+                let path = |host: &str| format!("{PATH}/{}/retry", escape(host));
+                each::in_turn(&hosts, &|host| context.client.post(path(host))).await
             }
         }
     }

@@ -7,11 +7,10 @@ use jiff::Timestamp;
 use serde_json::json;
 use shoal_api_types::{RouteHostsChange, User};
 
-use crate::client::escape;
+use crate::client::{Request, escape};
 use crate::context::Context;
-use crate::exit::Failures;
 use crate::listing::{Listing, Row, row};
-use crate::{human, output};
+use crate::{each, human, output};
 
 const ROUTE: &str = "/shoal/v1/users";
 
@@ -87,12 +86,7 @@ impl UserArgs {
                 LISTING.print(format.as_deref(), quiet, rows)
             }
             UserCommand::Rm { names } => {
-                let mut failures = Failures::default();
-                for name in &names {
-                    let removed = remove(context, name).await;
-                    failures.keep(removed.and_then(|()| output::line(name)));
-                }
-                failures.finish()
+                each::in_turn(&names, &|name| removal(context, name)).await
             }
             UserCommand::Update {
                 route_host_add: add,
@@ -108,9 +102,8 @@ impl UserArgs {
     }
 }
 
-async fn remove(context: &Context, name: &str) -> anyhow::Result<()> {
-    let path = format!("{ROUTE}/{}", escape(name));
-    context.client.delete(path).done().await
+fn removal<'a>(context: &'a Context, name: &str) -> Request<'a> {
+    context.client.delete(format!("{ROUTE}/{}", escape(name)))
 }
 
 fn user_row(user: User, now: Timestamp) -> anyhow::Result<Row> {

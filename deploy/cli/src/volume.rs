@@ -10,9 +10,8 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::client::escape;
-use super::container::lifecycle;
 use super::context::Context;
-use super::exit::Failures;
+use super::each;
 use super::output;
 use super::parse::pair;
 use super::refused::{self, ClusterVolumeFlags, RefusedArgs};
@@ -94,6 +93,10 @@ struct RmArgs {
     volumes: Vec<String>,
 }
 
+fn path(name: &str) -> String {
+    format!("/volumes/{}", escape(name))
+}
+
 impl VolumeArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
@@ -116,13 +119,8 @@ impl VolumeArgs {
                 output::line(&volume.name)
             }
             VolumeCommand::Inspect(args) => {
-                let mut failures = Failures::default();
-                let mut volumes = Vec::new();
-                for name in &args.volumes {
-                    volumes.extend(failures.keep(context.object("volumes", name).await));
-                }
-                output::inspected(args.format.as_deref(), &volumes)?;
-                failures.finish()
+                let request = |name: &str| context.client.get(path(name));
+                each::inspect(args.format.as_deref(), &args.volumes, &request).await
             }
             VolumeCommand::Ls(args) => args.run(context).await,
             VolumeCommand::Forget(args) => args.run(context).await,
@@ -131,16 +129,13 @@ impl VolumeArgs {
             VolumeCommand::Promote(args) => args.run(context).await,
             VolumeCommand::Use(args) => args.run(context).await,
             VolumeCommand::Rm(args) => {
-                let force = args.force;
-                lifecycle::each(&args.volumes, |name| async move {
+                let remove = |name: &str| {
                     context
                         .client
-                        .delete(format!("/volumes/{}", escape(&name)))
-                        .query_if("force", force)
-                        .done()
-                        .await
-                })
-                .await
+                        .delete(path(name))
+                        .query_if("force", args.force)
+                };
+                each::at_once(&args.volumes, &remove).await
             }
         }
     }

@@ -9,9 +9,8 @@ use super::password::PasswordFlags;
 use super::to_the_second;
 use crate::client::escape;
 use crate::context::Context;
-use crate::exit::Failures;
+use crate::each;
 use crate::listing::{Listing, Row, row};
-use crate::output;
 
 const TARGETS: &str = "/shoal/v1/backup-targets";
 
@@ -138,17 +137,11 @@ impl TargetArgs {
             }
             TargetCommand::Password(args) => args.run(context).await,
             TargetCommand::Rm(args) => {
-                let mut failures = Failures::default();
-                for name in args.target {
-                    let removed = context
-                        .client
-                        .delete(path(&name))
-                        .query_if("force", args.force)
-                        .done()
-                        .await;
-                    failures.keep(removed.and_then(|()| output::line(name)));
-                }
-                failures.finish()
+                each::in_turn(&args.target, &|name| {
+                    let request = context.client.delete(path(name));
+                    request.query_if("force", args.force)
+                })
+                .await
             }
         }
     }

@@ -2,7 +2,7 @@
 //! update and prune.
 
 use clap::Args;
-use futures::{StreamExt as _, TryFutureExt as _};
+
 use serde_json::{Value, json};
 use shoal_proto::bandwidth::Bandwidth;
 
@@ -11,38 +11,7 @@ use crate::context::Context;
 use crate::exit::Failures;
 use crate::look::{Look as _, set, set_some};
 use crate::parse::size;
-use crate::{human, look, output};
-
-/// Runs an action for each name, prints the names for which it succeeded, and reports all failures
-/// at the end.
-pub(crate) async fn each<F: Future<Output = anyhow::Result<()>>>(
-    names: &[String],
-    action: impl Fn(String) -> F,
-) -> anyhow::Result<()> {
-    each_found(names, |name| action(name).map_ok(|()| true)).await
-}
-
-/// Like [`each`], but prints only the names for which the action returns true.
-pub(crate) async fn each_found<F: Future<Output = anyhow::Result<bool>>>(
-    names: &[String],
-    action: impl Fn(String) -> F,
-) -> anyhow::Result<()> {
-    // As in docker, up to 50 actions run at the same time, and results are printed in the order of
-    // the names.
-    let mut results = futures::stream::iter(names.iter().map(|name| {
-        let run = action(name.clone());
-        async move { (name, run.await) }
-    }))
-    .buffered(50);
-    let mut failures = Failures::default();
-    while let Some((name, result)) = results.next().await {
-        if failures.keep(result) == Some(true) {
-            output::line(name)?;
-        }
-    }
-
-    failures.finish()
-}
+use crate::{each, human, look, output};
 
 fn path(name: &str, action: &str) -> String {
     format!("/containers/{}/{action}", escape(name))
@@ -72,16 +41,11 @@ pub(crate) struct StopArgs {
 
 impl StopArgs {
     pub(crate) async fn run(self, context: &Context, action: &str) -> anyhow::Result<()> {
-        let signal = self.signal.as_deref();
-        let time = self.timeout;
-        each(&self.containers, |name| async move {
-            context
-                .client
-                .post(path(&name, action))
-                .query_some("t", time)
-                .query_some("signal", signal)
-                .done()
-                .await
+        each::at_once(&self.containers, &|name| {
+            let request = context.client.post(path(name, action));
+            request
+                .query_some("t", self.timeout)
+                .query_some("signal", self.signal.as_deref())
         })
         .await
     }
@@ -102,14 +66,9 @@ pub(crate) struct KillArgs {
 
 impl KillArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let signal = self.signal.as_deref();
-        each(&self.containers, |name| async move {
-            context
-                .client
-                .post(path(&name, "kill"))
-                .query_some("signal", signal)
-                .done()
-                .await
+        each::at_once(&self.containers, &|name| {
+            let request = context.client.post(path(name, "kill"));
+            request.query_some("signal", self.signal.as_deref())
         })
         .await
     }
@@ -128,10 +87,8 @@ pub(crate) struct NamesArgs {
 impl NamesArgs {
     /// Sends the request `action`, such as `pause`, for each container.
     pub(crate) async fn run(self, context: &Context, action: &str) -> anyhow::Result<()> {
-        each(&self.containers, |name| async move {
-            context.client.post(path(&name, action)).done().await
-        })
-        .await
+        let request = |name: &str| context.client.post(path(name, action));
+        each::at_once(&self.containers, &request).await
     }
 
     pub(crate) async fn wait(self, context: &Context) -> anyhow::Result<()> {
@@ -197,7 +154,7 @@ impl RmArgs {
         let force = self.force;
         let volumes = self.volumes;
         let link = self.link;
-        each_found(&self.containers, |name| async move {
+        each::found(&self.containers, |name| async move {
             let request = context
                 .client
                 .delete(format!("/containers/{}", escape(name.trim_matches('/'))));
@@ -282,7 +239,7 @@ impl UpdateArgs {
         }
 
         let body = &body;
-        each(&self.containers, |name| async move {
+        each::found(&self.containers, |name| async move {
             let answer = context
                 .client
                 .post(path(&name, "update"))
@@ -290,7 +247,7 @@ impl UpdateArgs {
                 .json()
                 .await?;
             look::warn(&answer);
-            Ok(())
+            Ok(true)
         })
         .await
     }

@@ -17,7 +17,7 @@ use crate::exit::{fail, is_silent, silent};
 use crate::flags::Switch as _;
 use crate::look::{Look as _, set};
 use crate::parse::optional::given;
-use crate::{look, output, terminal};
+use crate::{each, look, output, terminal};
 
 /// Create and run a new container from an image
 #[derive(Debug, Args)]
@@ -519,14 +519,13 @@ impl StartArgs {
             return self.attached(context, name).await;
         }
 
-        let checkpoint = self.checkpoint.as_deref();
-        let folder = self.checkpoint_dir.as_deref();
-        super::lifecycle::each(&self.containers, |name| async move {
+        each::at_once(&self.containers, &|name| {
+            let path = format!("/containers/{}/start", escape(name));
             let start = context
                 .client
-                .post(format!("/containers/{}/start", escape(&name)));
-            let start = start.query_some("checkpoint", checkpoint);
-            start.query_some("checkpoint-dir", folder).done().await
+                .post(path)
+                .query_some("checkpoint", self.checkpoint.as_deref());
+            start.query_some("checkpoint-dir", self.checkpoint_dir.as_deref())
         })
         .await
     }

@@ -8,10 +8,10 @@ use crate::attach::copy_output;
 use crate::client::escape;
 use crate::client::stream::Source;
 use crate::context::Context;
-use crate::exit::{Failures, fail};
+use crate::exit::fail;
 use crate::look::Look as _;
 use crate::parse::time;
-use crate::{output, table};
+use crate::{each, output, table};
 
 /// Display detailed information on one or more containers
 #[derive(Debug, Args)]
@@ -31,17 +31,11 @@ pub(crate) struct InspectArgs {
 
 impl InspectArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = Failures::default();
-        let mut containers = Vec::new();
-        for name in &self.containers {
-            let request = context
-                .client
-                .get(format!("/containers/{}/json", escape(name)))
-                .query_if("size", self.size);
-            containers.extend(failures.keep(request.json().await));
-        }
-        output::inspected(self.format.as_deref(), &containers)?;
-        failures.finish()
+        each::inspect(self.format.as_deref(), &self.containers, &|name| {
+            let path = format!("/containers/{}/json", escape(name));
+            context.client.get(path).query_if("size", self.size)
+        })
+        .await
     }
 }
 

@@ -7,10 +7,10 @@ use shoal_api_types::{LimitedToken, TokenSpec};
 
 use crate::client::escape;
 use crate::context::Context;
-use crate::exit::{Failures, fail};
+use crate::exit::fail;
 use crate::listing::{Listing, Row, row, with_labels};
 use crate::parse::{duration, pair};
-use crate::{human, output};
+use crate::{each, human, output};
 
 const ROUTE: &str = "/shoal/v1/join-tokens";
 
@@ -230,15 +230,7 @@ fn token_row(token: LimitedToken, now: Timestamp) -> anyhow::Result<Row> {
 
 impl RmArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = Failures::default();
-        for id in &self.ids {
-            let removed = context
-                .client
-                .delete(format!("{ROUTE}/{}", escape(id)))
-                .done()
-                .await;
-            failures.keep(removed.and_then(|()| output::line(id)));
-        }
-        failures.finish()
+        let path = |id: &str| format!("{ROUTE}/{}", escape(id));
+        each::in_turn(&self.ids, &|id| context.client.delete(path(id))).await
     }
 }

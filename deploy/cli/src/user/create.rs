@@ -66,7 +66,7 @@ impl CreateArgs {
 
         // Nobody can connect as a user whose key is lost, but the user would still hold the name.
         if let Err(error) = write(file, &created, &key) {
-            let state = match super::remove(context, &name).await {
+            let state = match super::removal(context, &name).done().await {
                 Ok(()) => "the user was not created".to_owned(),
                 Err(error) => format!("run 'shoal user rm {name}', which has failed: {error:#}"),
             };
