@@ -93,13 +93,8 @@ impl ContainerCommand {
             Self::Pause(args) => args.run(context, "pause").await,
             Self::Port(args) => args.run(context).await,
             Self::Prune(args) => {
-                args.run(
-                    context,
-                    "containers",
-                    "This will remove all stopped containers.",
-                    "ContainersDeleted",
-                )
-                .await
+                let warning = "This will remove all stopped containers.";
+                args.run(context, "containers", warning, None).await
             }
             Self::Rename(args) => args.run(context).await,
             Self::Restart(args) => args.run(context, "restart").await,

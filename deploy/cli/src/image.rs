@@ -95,9 +95,7 @@ impl ImageArgs {
                     false => ("This will remove all dangling images.", "true"),
                 };
                 let more = Some(("dangling", dangling));
-                args.rest
-                    .run_with(context, "images", warning, "ImagesDeleted", more)
-                    .await
+                args.rest.run(context, "images", warning, more).await
             }
             ImageCommand::Pull(args) => args.run(context).await,
             ImageCommand::Push(args) => args.run(context).await,

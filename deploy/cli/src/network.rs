@@ -6,11 +6,10 @@ use serde_json::json;
 use shoal_api_types::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamPool, NetworkConnect, NetworkCreate,
     NetworkCreateResponse, NetworkDisconnect, NetworkReference, NetworkSummary,
-    NetworksPruneReport,
 };
 
 use super::client::{Filters, escape};
-use super::container::lifecycle::{self, PruneArgs};
+use super::container::lifecycle::PruneArgs;
 use super::context::Context;
 use super::each;
 use super::flags::Switch as _;
@@ -69,7 +68,11 @@ impl NetworkArgs {
             NetworkCommand::Disconnect(args) => args.run(context).await,
             NetworkCommand::Inspect(args) => args.run(context).await,
             NetworkCommand::Ls(args) => args.run(context).await,
-            NetworkCommand::Prune(args) => prune(context, &args).await,
+            NetworkCommand::Prune(args) => {
+                let warning =
+                    "This will remove all custom networks not used by at least one container.";
+                args.run(context, "networks", warning, None).await
+            }
             NetworkCommand::Rm(args) => args.run(context).await,
             NetworkCommand::Update(args) => args.run(context).await,
         }
@@ -491,19 +494,6 @@ fn network_row(network: &NetworkSummary, no_trunc: bool) -> Row {
         ("CreatedAt", network.created.clone()),
     ]);
     with_labels(row, &json!(network.labels))
-}
-
-async fn prune(context: &Context, args: &PruneArgs) -> anyhow::Result<()> {
-    let filters = Filters::parse(&context.logins.prune_filters(&args.filter)?)?;
-    let warning = "This will remove all custom networks not used by at least one container.";
-    if !args.force && !super::confirm(warning)? {
-        return Ok(());
-    }
-
-    let request = context.client.post("/networks/prune").filters(&filters);
-    let report: NetworksPruneReport = request.decode().await?;
-    let names = report.networks_deleted.unwrap_or_default();
-    output::text(lifecycle::deleted_list("networks", &names))
 }
 
 /// Remove one or more networks

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 pub use shoal_model::network::{
     ConfigReference as NetworkReference, Ipam, IpamPool, NetworkConnect, NetworkCreate,
-    NetworkCreateResponse, NetworkDisconnect, NetworksPruneReport,
+    NetworkCreateResponse, NetworkDisconnect,
 };
 pub use shoal_model::{EndpointIpamConfig, EndpointSettings};
 

@@ -291,31 +291,20 @@ impl UpdateArgs {
 pub(crate) struct PruneArgs {
     /// Do not prompt for confirmation
     #[arg(short, long)]
-    pub(crate) force: bool,
+    force: bool,
     /// Provide filter values (e.g., until=24h)
     #[arg(long, value_name = "NAME=VALUE")]
-    pub(crate) filter: Vec<String>,
+    filter: Vec<String>,
 }
 
 impl PruneArgs {
-    /// Asks for confirmation, then removes all unused objects of a kind, such as `networks`.
+    /// Asks for confirmation, then removes all unused objects of a kind, such as `networks`. `more`
+    /// is a further filter for the API.
     pub(crate) async fn run(
         self,
         context: &Context,
         kind: &str,
         warning: &str,
-        deleted: &str,
-    ) -> anyhow::Result<()> {
-        self.run_with(context, kind, warning, deleted, None).await
-    }
-
-    /// Like [`run`](Self::run), with one more filter for the API.
-    pub(crate) async fn run_with(
-        self,
-        context: &Context,
-        kind: &str,
-        warning: &str,
-        deleted: &str,
         more: Option<(&str, &str)>,
     ) -> anyhow::Result<()> {
         let mut filters = Filters::parse(&context.logins.prune_filters(&self.filter)?)?;
@@ -327,7 +316,7 @@ impl PruneArgs {
             return Ok(());
         }
 
-        let pruned = prune_kind(context, kind, deleted, &filters).await?;
+        let pruned = prune_kind(context, kind, &filters).await?;
         output::text(pruned.text)?;
         match pruned.reclaimed {
             Some(bytes) => output::line(format!(
@@ -359,12 +348,10 @@ pub(crate) struct Pruned {
     pub(crate) reclaimed: Option<i64>,
 }
 
-/// Removes all unused objects of a kind. `deleted` is the field of the response that lists the
-/// removed objects.
+/// Removes all unused objects of a kind.
 pub(crate) async fn prune_kind(
     context: &Context,
     kind: &str,
-    deleted: &str,
     filters: &Filters,
 ) -> anyhow::Result<Pruned> {
     let answer = context
@@ -378,18 +365,17 @@ pub(crate) async fn prune_kind(
         name => format!("untagged: {name}"),
     };
 
+    let title = crate::tasks::capitalized(kind);
     let names: Vec<String> = answer
-        .items(deleted)
+        .items(&format!("{title}Deleted"))
         .iter()
         .map(|item| item.as_str().map_or_else(|| image(item), str::to_owned))
         .collect();
-    let mut text = deleted_list(kind, &names);
-    let spared = Vec::from_iter(
-        answer
-            .items("VolumesSpared")
-            .iter()
-            .filter_map(Value::as_str),
-    );
+    let mut text = String::new();
+    if !names.is_empty() {
+        text = format!("Deleted {title}:\n{}\n\n", names.join("\n"));
+    }
+    let spared = answer.texts("VolumesSpared");
     if !spared.is_empty() {
         text += &format!(
             "Spared Volumes, which the cluster needs:\n{}\n\n",
@@ -402,16 +388,4 @@ pub(crate) async fn prune_kind(
         .is_some()
         .then(|| answer.number("SpaceReclaimed"));
     Ok(Pruned { text, reclaimed })
-}
-
-/// Lists the removed objects of a kind in docker's format.
-pub(crate) fn deleted_list(kind: &str, names: &[String]) -> String {
-    match names.is_empty() {
-        true => String::new(),
-        false => format!("Deleted {}:\n{}\n\n", capital(kind), names.join("\n")),
-    }
-}
-
-fn capital(kind: &str) -> String {
-    crate::tasks::capitalized(kind)
 }

@@ -1,7 +1,6 @@
 //! The `system prune` command.
 
 use clap::Args;
-use serde_json::Value;
 
 use crate::client::Filters;
 use crate::container::lifecycle::prune_kind;
@@ -45,18 +44,15 @@ impl PruneArgs {
 
         let dangling = if self.all { "false" } else { "true" };
         let images = filters.clone().with("dangling", dangling);
-        let mut kinds = vec![
-            ("containers", "ContainersDeleted", &filters),
-            ("networks", "NetworksDeleted", &filters),
-        ];
+        let mut kinds = vec![("containers", &filters), ("networks", &filters)];
         if self.volumes {
-            kinds.push(("volumes", "VolumesDeleted", &filters));
+            kinds.push(("volumes", &filters));
         }
 
-        kinds.push(("images", "ImagesDeleted", &images));
+        kinds.push(("images", &images));
         let mut reclaimed = 0;
-        for (kind, deleted, filters) in kinds {
-            let pruned = prune_kind(context, kind, deleted, filters).await?;
+        for (kind, filters) in kinds {
+            let pruned = prune_kind(context, kind, filters).await?;
             output::text(pruned.text)?;
             reclaimed += pruned.reclaimed.unwrap_or(0);
         }
@@ -76,11 +72,7 @@ impl PruneArgs {
             .filters(filters);
         let all = if self.all { "1" } else { "0" };
         let answer = request.query("all", all).json().await?;
-        let deleted: Vec<_> = answer
-            .items("CachesDeleted")
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
+        let deleted = answer.texts("CachesDeleted");
         if !deleted.is_empty() {
             let text = format!("Deleted build cache objects:\n{}\n\n", deleted.join("\n"));
             output::text(text)?;
@@ -106,14 +98,10 @@ impl PruneArgs {
             false => "unused build cache",
         });
         let mut text = "WARNING! This will remove:\n".to_owned();
-        lines
-            .iter()
-            .for_each(|line| text.push_str(&format!("  - {line}\n")));
+        text.extend(lines.iter().map(|line| format!("  - {line}\n")));
         if !self.filter.is_empty() {
             text.push_str("\n  Items to be pruned will be filtered with:\n");
-            self.filter
-                .iter()
-                .for_each(|filter| text.push_str(&format!("  - {filter}\n")));
+            text.extend(self.filter.iter().map(|filter| format!("  - {filter}\n")));
         }
 
         text + "\n"

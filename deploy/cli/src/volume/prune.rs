@@ -39,7 +39,7 @@ impl PruneVolumesArgs {
         let warning = format!("This will remove {objects}.");
         self.common
             .rest
-            .run_with(context, "volumes", &warning, "VolumesDeleted", filter)
+            .run(context, "volumes", &warning, filter)
             .await
     }
 }
