@@ -54,18 +54,18 @@ pub(crate) fn local_time(unix_seconds: i64) -> String {
     }
 }
 
-fn scaled(size: f64, base: f64, units: &[&str], digits: usize) -> String {
-    let mut size = size;
+const DECIMAL_UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
+const BINARY_UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+#[expect(clippy::cast_precision_loss, reason = "at most four digits are shown")]
+fn scaled(bytes: i64, base: f64, units: &[&str], digits: usize) -> String {
+    let mut size = bytes as f64;
     let mut unit = 0;
     while size >= base && unit + 1 < units.len() {
         size /= base;
         unit += 1;
     }
-    format!(
-        "{}{}",
-        significant(size, digits),
-        units.get(unit).copied().unwrap_or_default()
-    )
+    significant(size, digits) + units[unit]
 }
 
 /// Formats a number with at most `digits` significant digits and without trailing zeros. The result
@@ -86,37 +86,19 @@ fn significant(value: f64, digits: usize) -> String {
 }
 
 /// Formats a size in powers of 1000 with four digits, as docker shows disk usage: `1.235MB`.
-#[expect(clippy::cast_precision_loss, reason = "four digits are shown")]
 pub(crate) fn decimal_size(bytes: i64) -> String {
-    scaled(
-        bytes as f64,
-        1000.0,
-        &["B", "kB", "MB", "GB", "TB", "PB"],
-        4,
-    )
+    scaled(bytes, 1000.0, &DECIMAL_UNITS, 4)
 }
 
 /// Formats a size in powers of 1000 with three digits, as docker shows images and network traffic:
 /// `4.26MB`.
-#[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
 pub(crate) fn decimal_size3(bytes: i64) -> String {
-    scaled(
-        bytes as f64,
-        1000.0,
-        &["B", "kB", "MB", "GB", "TB", "PB"],
-        3,
-    )
+    scaled(bytes, 1000.0, &DECIMAL_UNITS, 3)
 }
 
 /// Formats a size in powers of 1024 with four digits, as docker shows memory: `7.656GiB`.
-#[expect(clippy::cast_precision_loss, reason = "four digits are shown")]
 pub(crate) fn binary_size(bytes: i64) -> String {
-    scaled(
-        bytes as f64,
-        1024.0,
-        &["B", "KiB", "MiB", "GiB", "TiB", "PiB"],
-        4,
-    )
+    scaled(bytes, 1024.0, &BINARY_UNITS, 4)
 }
 
 /// Lists the first names of `total` ones.
@@ -132,6 +114,16 @@ pub(crate) fn some_of(names: impl Iterator<Item = String>, total: u64) -> String
 pub(crate) fn short_id(id: &str) -> &str {
     let bare = id.split_once(':').map_or(id, |(_, rest)| rest);
     bare.get(..12).unwrap_or(bare)
+}
+
+/// Returns an id for a list with the flag `--no-trunc`.
+pub(crate) fn listed_id(id: &str, no_trunc: bool) -> String {
+    if no_trunc { id } else { short_id(id) }.to_owned()
+}
+
+/// Returns a text for a list with the flag `--no-trunc`.
+pub(crate) fn listed_text(text: &str, width: usize, no_trunc: bool) -> String {
+    ellipsis(text, if no_trunc { usize::MAX } else { width })
 }
 
 /// Shortens a text to `width` characters, the last of which is an ellipsis, as docker shortens

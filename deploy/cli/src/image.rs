@@ -288,15 +288,9 @@ impl HistoryArgs {
             .query_some("platform", platform)
             .json()
             .await?;
-        HISTORY.print(
-            self.format.as_deref(),
-            self.quiet,
-            history
-                .items("")
-                .iter()
-                .map(|entry| self.row(entry, context.now()))
-                .collect(),
-        )
+        let entries = history.items("").iter();
+        let rows = entries.map(|entry| self.row(entry, context.now()));
+        HISTORY.print(self.format.as_deref(), self.quiet, rows.collect())
     }
 
     fn row(&self, entry: &Value, now: Timestamp) -> Row {
@@ -304,15 +298,7 @@ impl HistoryArgs {
         let created = entry.number("Created");
         let id = entry.text("Id");
         row([
-            (
-                "ID",
-                if self.no_trunc {
-                    id
-                } else {
-                    human::short_id(id)
-                }
-                .to_owned(),
-            ),
+            ("ID", human::listed_id(id, self.no_trunc)),
             (
                 "CreatedSince",
                 if self.human {
@@ -322,14 +308,7 @@ impl HistoryArgs {
                 },
             ),
             ("CreatedAt", human::local_time(created)),
-            (
-                "CreatedBy",
-                if self.no_trunc {
-                    by
-                } else {
-                    human::ellipsis(&by, 45)
-                },
-            ),
+            ("CreatedBy", human::listed_text(&by, 45, self.no_trunc)),
             (
                 "Size",
                 if self.human {

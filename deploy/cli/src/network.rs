@@ -13,7 +13,7 @@ use super::container::lifecycle::PruneArgs;
 use super::context::Context;
 use super::each;
 use super::flags::Switch as _;
-use super::human::short_id;
+use super::human::listed_id;
 use super::listing::{Listing, Row, row, with_labels};
 use super::output;
 use super::parse::pair;
@@ -470,21 +470,16 @@ impl ListArgs {
             .await?;
         networks.sort_by_cached_key(|one| (crate::order::natural(&one.name), one.id.clone()));
 
-        LISTING.print(
-            self.format.as_deref(),
-            self.quiet,
-            networks
-                .iter()
-                .map(|network| network_row(network, self.no_trunc))
-                .collect(),
-        )
+        let row = |network| network_row(network, self.no_trunc);
+        let rows = networks.iter().map(row).collect();
+        LISTING.print(self.format.as_deref(), self.quiet, rows)
     }
 }
 
 fn network_row(network: &NetworkSummary, no_trunc: bool) -> Row {
     let id = network.id.as_str();
     let row = row([
-        ("ID", if no_trunc { id } else { short_id(id) }.to_owned()),
+        ("ID", listed_id(id, no_trunc)),
         ("Name", network.name.clone()),
         ("Driver", network.driver.clone()),
         ("Scope", network.scope.clone()),

@@ -292,14 +292,9 @@ impl ListArgs {
             CONFIGS
         };
 
-        listing.print(
-            self.format.as_deref(),
-            self.quiet,
-            objects
-                .iter()
-                .map(|object| payload_row(object, kind, context.now()))
-                .collect(),
-        )
+        let row = |object| payload_row(object, kind, context.now());
+        let rows = objects.iter().map(row).collect();
+        listing.print(self.format.as_deref(), self.quiet, rows)
     }
 }
 

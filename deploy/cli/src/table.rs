@@ -47,42 +47,19 @@ pub(crate) fn align_with(text: &str, minimum: usize) -> String {
 
 /// Returns the widths of each line's cells, without the last cell.
 fn column_widths(lines: &[Vec<&str>], minimum: usize) -> Vec<Vec<usize>> {
-    let mut widths: Vec<Vec<usize>> = lines
-        .iter()
-        .map(|line| vec![0; line.len().saturating_sub(1)])
-        .collect();
-    let columns = lines
-        .iter()
-        .map(|line| line.len().saturating_sub(1))
-        .max()
-        .unwrap_or_default();
+    let width = |cell: &&str| minimum.max(cell.chars().count() + PADDING);
+    let own_widths = |line: &Vec<&str>| line[..line.len() - 1].iter().map(width).collect();
+    let mut widths: Vec<Vec<usize>> = lines.iter().map(own_widths).collect();
+
+    let columns = widths.iter().map(Vec::len).max().unwrap_or_default();
     for column in 0..columns {
-        let mut start = 0;
-        while start < lines.len() {
-            let in_block = |row: usize| lines.get(row).is_some_and(|line| line.len() > column + 1);
-            if !in_block(start) {
-                start += 1;
-                continue;
+        for block in widths.split_mut(|line| line.len() <= column) {
+            let widest = block.iter().map(|line| line[column]).max();
+            for line in block {
+                line[column] = widest.unwrap_or_default();
             }
-            let end = (start..lines.len())
-                .find(|row| !in_block(*row))
-                .unwrap_or(lines.len());
-            let widest = lines
-                .iter()
-                .take(end)
-                .skip(start)
-                .filter_map(|line| line.get(column))
-                .map(|cell| cell.chars().count() + PADDING)
-                .max();
-            for row in widths.iter_mut().take(end).skip(start) {
-                if let Some(width) = row.get_mut(column) {
-                    *width = widest.unwrap_or_default().max(minimum);
-                }
-            }
-            start = end;
         }
     }
-
     widths
 }
 

@@ -136,29 +136,21 @@ pub(crate) fn rows(tasks: &[Task], names: &Names, no_trunc: bool, now: Timestamp
 
 fn task_row(name: String, task: &Task, names: &Names, no_trunc: bool, now: Timestamp) -> Row {
     let id = task.id.as_str();
-    let image = task.spec.image();
+    let image = match task.spec.image().split_once('@') {
+        Some((name, _)) if !no_trunc => name,
+        _ => task.spec.image(),
+    };
+    let ports = Vec::from_iter(task.status.port_status.ports.iter().map(port));
     let error = match task.status.err.as_str() {
         "" => String::new(),
-        error if no_trunc => format!("\"{error}\""),
-        error => format!("\"{}\"", human::ellipsis(error, 30)),
+        error => format!("\"{}\"", human::listed_text(error, 30, no_trunc)),
     };
 
     let since = human::since(&task.status.timestamp, now).to_lowercase();
     row([
-        (
-            "ID",
-            if no_trunc { id } else { human::short_id(id) }.to_owned(),
-        ),
+        ("ID", human::listed_id(id, no_trunc)),
         ("Name", name),
-        (
-            "Image",
-            if no_trunc {
-                image
-            } else {
-                image.split('@').next().unwrap_or(image)
-            }
-            .to_owned(),
-        ),
+        ("Image", image.to_owned()),
         ("Node", names.node(&task.node_id).to_owned()),
         ("DesiredState", capitalized(&task.desired_state)),
         (
@@ -166,16 +158,7 @@ fn task_row(name: String, task: &Task, names: &Names, no_trunc: bool, now: Times
             format!("{} {since} ago", capitalized(&task.status.state)),
         ),
         ("Error", error),
-        (
-            "Ports",
-            task.status
-                .port_status
-                .ports
-                .iter()
-                .map(port)
-                .collect::<Vec<_>>()
-                .join(","),
-        ),
+        ("Ports", ports.join(",")),
     ])
 }
 

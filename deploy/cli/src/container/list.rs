@@ -115,15 +115,7 @@ pub(crate) fn container_row(container: &Value, no_trunc: bool, now: Timestamp) -
         image => image.split("@sha256:").next().unwrap_or(image),
     };
 
-    let command = container.text("Command");
-    let command = format!(
-        "\"{}\"",
-        if no_trunc {
-            command.to_owned()
-        } else {
-            human::ellipsis(command, 20)
-        }
-    );
+    let command = human::listed_text(container.text("Command"), 20, no_trunc);
     let names = container.texts("Names");
     let own_name =
         |name: &&String| no_trunc || name.trim_start_matches('/').split('/').count() == 1;
@@ -135,20 +127,11 @@ pub(crate) fn container_row(container: &Value, no_trunc: bool, now: Timestamp) -
     let mounts: Vec<String> = container
         .items("Mounts")
         .iter()
-        .map(|mount| {
-            if mount.text("Name").is_empty() {
-                mount.text("Source")
-            } else {
-                mount.text("Name")
-            }
+        .map(|mount| match mount.text("Name") {
+            "" => mount.text("Source"),
+            name => name,
         })
-        .map(|name| {
-            if no_trunc {
-                name.to_owned()
-            } else {
-                human::ellipsis(name, 15)
-            }
-        })
+        .map(|name| human::listed_text(name, 15, no_trunc))
         .collect();
     let local = container
         .items("Mounts")
@@ -170,12 +153,9 @@ pub(crate) fn container_row(container: &Value, no_trunc: bool, now: Timestamp) -
         .map(|(name, _)| name.as_str())
         .collect();
     let row = row([
-        (
-            "ID",
-            if no_trunc { id } else { human::short_id(id) }.to_owned(),
-        ),
+        ("ID", human::listed_id(id, no_trunc)),
         ("Image", image.to_owned()),
-        ("Command", command),
+        ("Command", format!("\"{command}\"")),
         ("CreatedAt", human::local_time(container.number("Created"))),
         ("RunningFor", human::ago(container.number("Created"), now)),
         ("Ports", ports(container.items("Ports"))),
@@ -193,63 +173,53 @@ pub(crate) fn container_row(container: &Value, no_trunc: bool, now: Timestamp) -
 /// Formats ports as docker does: `0.0.0.0:8080->80/tcp, 90/tcp`. Adjacent ports are joined into
 /// ranges.
 fn ports(ports: &[Value]) -> String {
-    let mut ports: Vec<(&str, i64, i64, &str)> = ports
-        .iter()
-        .map(|port| {
-            (
-                port.text("IP"),
-                port.number("PublicPort"),
-                port.number("PrivatePort"),
-                port.text("Type"),
-            )
-        })
-        .collect();
-    ports.sort_by_key(|(address, public, private, protocol)| {
-        (*protocol, *address, *private, *public)
-    });
+    let mut ports = Vec::from_iter(ports.iter().map(|port| Port {
+        protocol: port.text("Type"),
+        address: port.text("IP"),
+        private: port.number("PrivatePort"),
+        public: port.number("PublicPort"),
+    }));
+    ports.sort();
     ports.dedup();
-    let mut ranges: Vec<(&str, i64, i64, &str, i64)> = Vec::new();
-    for (address, public, private, protocol) in ports {
-        let continues = ranges.last().is_some_and(
-            |(last_address, last_public, last_private, last_protocol, length)| {
-                *last_address == address
-                    && *last_protocol == protocol
-                    && private == last_private + length
-                    && public
-                        == if *last_public == 0 {
-                            0
-                        } else {
-                            last_public + length
-                        }
-            },
-        );
-        match ranges.last_mut() {
-            Some((.., length)) if continues => *length += 1,
-            _ => ranges.push((address, public, private, protocol, 1)),
-        }
-    }
 
-    ranges.sort_by_key(|(address, public, private, protocol, _)| {
-        (*public == 0, *private, *protocol, address.contains(':'))
+    let mut ranges = Vec::from_iter(ports.chunk_by(Port::is_followed_by));
+    ranges.sort_by_key(|range| {
+        let first = &range[0];
+        let is_ipv6 = first.address.contains(':');
+        (first.public == 0, first.private, first.protocol, is_ipv6)
     });
-    let span = |first: i64, length: i64| {
-        if length == 1 {
-            first.to_string()
-        } else {
-            format!("{first}-{}", first + length - 1)
-        }
-    };
+    Vec::from_iter(ranges.into_iter().map(port_range)).join(", ")
+}
 
-    let show = |(address, public, private, protocol, length): (&str, i64, i64, &str, i64)| {
-        let inside = format!("{}/{protocol}", span(private, length));
-        match (public, address.contains(':')) {
-            (0, _) => inside,
-            (public, true) => format!("[{address}]:{}->{inside}", span(public, length)),
-            (public, false) => format!("{address}:{}->{inside}", span(public, length)),
-        }
-    };
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Port<'a> {
+    protocol: &'a str,
+    address: &'a str,
+    private: i64,
+    /// Zero if the port is not published.
+    public: i64,
+}
 
-    ranges.into_iter().map(show).collect::<Vec<_>>().join(", ")
+impl Port<'_> {
+    fn is_followed_by(&self, next: &Self) -> bool {
+        (next.protocol, next.address) == (self.protocol, self.address)
+            && next.private == self.private + 1
+            && next.public == self.public + i64::from(self.public != 0)
+    }
+}
+
+fn port_range(range: &[Port<'_>]) -> String {
+    let numbers = |of: fn(&Port<'_>) -> i64| match range {
+        [first, .., last] => format!("{}-{}", of(first), of(last)),
+        _ => of(&range[0]).to_string(),
+    };
+    let inside = format!("{}/{}", numbers(|port| port.private), range[0].protocol);
+    let outside = numbers(|port| port.public);
+    match range[0].address {
+        _ if range[0].public == 0 => inside,
+        address if address.contains(':') => format!("[{address}]:{outside}->{inside}"),
+        address => format!("{address}:{outside}->{inside}"),
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::client::escape;
 use crate::context::Context;
-use crate::human::{binary_size, decimal_size3, short_id};
+use crate::human::{binary_size, decimal_size3, listed_id};
 use crate::listing::{Listing, Row, row};
 use crate::look::Look as _;
 use crate::refresh::RefreshFlags;
@@ -155,7 +155,7 @@ pub(crate) fn stats_row(name: &str, stats: &Value, no_trunc: bool) -> Row {
     let id = stats.text("id");
     row([
         ("Container", name.to_owned()),
-        ("ID", if no_trunc { id } else { short_id(id) }.to_owned()),
+        ("ID", listed_id(id, no_trunc)),
         (
             "Name",
             stats.text("name").trim_start_matches('/').to_owned(),

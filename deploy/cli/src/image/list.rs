@@ -122,10 +122,7 @@ pub(crate) fn image_rows(image: &Value, no_trunc: bool, once: bool, now: Timesta
             ("Repository", repository.to_owned()),
             ("Tag", tag.to_owned()),
             ("Digest", digest.to_owned()),
-            (
-                "ID",
-                if no_trunc { id } else { human::short_id(id) }.to_owned(),
-            ),
+            ("ID", human::listed_id(id, no_trunc)),
             ("CreatedSince", human::ago(image.number("Created"), now)),
             ("CreatedAt", human::local_time(image.number("Created"))),
             ("Size", human::decimal_size3(image.number("Size"))),

@@ -60,25 +60,15 @@ impl SearchArgs {
             .await?;
         let rows = results.items("").iter().map(|result| {
             let description = result.text("description").replace(['\n', '\r'], " ");
+            let description = human::listed_text(&description, DESCRIPTION, self.no_trunc);
+            let is_official = result.truth("is_official");
             row([
                 ("Name", result.text("name").to_owned()),
-                (
-                    "Description",
-                    if self.no_trunc {
-                        description
-                    } else {
-                        human::ellipsis(&description, DESCRIPTION)
-                    },
-                ),
+                ("Description", description),
                 ("StarCount", result.number("star_count").to_string()),
                 (
                     "IsOfficial",
-                    if result.truth("is_official") {
-                        "[OK]"
-                    } else {
-                        ""
-                    }
-                    .to_owned(),
+                    if is_official { "[OK]" } else { "" }.to_owned(),
                 ),
             ])
         });

@@ -13,7 +13,7 @@ use crate::client::stream::{Channel, Demultiplexer, Source};
 use crate::client::{escape, is_not_found};
 use crate::context::Context;
 use crate::exit::fail;
-use crate::human::short_id;
+use crate::human::listed_id;
 use crate::parse::time;
 use crate::tasks::Names;
 
@@ -234,10 +234,7 @@ impl Prefixes {
                 Err(_) => task.to_owned(),
             };
             if !args.no_task_ids && name != task {
-                name = format!(
-                    "{name}.{}",
-                    if args.no_trunc { task } else { short_id(task) }
-                );
+                name = format!("{name}.{}", listed_id(task, args.no_trunc));
             }
             let node = self.names.node(node).to_owned();
             let prefix = format!("{name}@{node}");

@@ -5,7 +5,7 @@ use shoal_api_types::{ClusterStats, RequestRates, ServiceRequests, TaskStats};
 
 use crate::container::stats::stats_row;
 use crate::context::Context;
-use crate::human::short_id;
+use crate::human::listed_id;
 use crate::listing::{Listing, Row, row};
 use crate::order::natural;
 use crate::refresh::RefreshFlags;
@@ -109,15 +109,10 @@ impl StatsArgs {
             requests,
         }: TaskStats,
     ) -> Row {
-        let id = if self.no_trunc {
-            &task.id
-        } else {
-            short_id(&task.id)
-        };
         let mut fields = stats_row(&task.name, &stats, self.no_trunc);
         fields["Container"] = fields["ID"].take();
         fields.extend(row([
-            ("ID", id.to_owned()),
+            ("ID", listed_id(&task.id, self.no_trunc)),
             ("Name", task.name),
             ("Node", task.node),
         ]));
