@@ -51,6 +51,14 @@ pub fn is_not_found(error: &anyhow::Error) -> bool {
     status_of(error) == Some(404)
 }
 
+/// Returns `None` if the API answered that the object does not exist.
+pub(crate) fn unless_missing<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match answer {
+        Err(error) if is_not_found(&error) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
 /// Client of one daemon, or of the managers of one cluster.
 #[derive(Debug)]
 pub struct Client {

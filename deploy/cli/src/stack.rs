@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
-use crate::client::{Filters, escape, is_not_found};
+use crate::client::{Filters, escape, is_not_found, unless_missing};
 use crate::context::Context;
 
 const STACKS: &str = "/shoal/v1/stacks";
@@ -72,10 +72,7 @@ fn path(stack: &str) -> String {
 /// daemon first waits for a change.
 async fn find(context: &Context, name: &str, seen: Option<&str>) -> anyhow::Result<Option<Stack>> {
     let request = context.client.get(path(name)).query_some("seen", seen);
-    match request.decode().await {
-        Err(error) if is_not_found(&error) => Ok(None),
-        answer => answer.map(Some),
-    }
+    unless_missing(request.decode().await)
 }
 
 async fn list(context: &Context) -> anyhow::Result<Vec<Stack>> {

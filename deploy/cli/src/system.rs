@@ -183,13 +183,7 @@ pub(crate) struct EventsArgs {
 
 impl EventsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let instant = |text: &Option<String>| {
-            text.as_deref()
-                .filter(|text| !text.is_empty())
-                .map(|text| time::instant(text, context.now()))
-                .transpose()
-                .map_err(anyhow::Error::msg)
-        };
+        let instant = |flag: &Option<String>| time::of_flag(flag.as_deref(), context.now());
 
         let request = context
             .client

@@ -11,7 +11,7 @@ use shoal_compose::Project;
 use shoal_compose::model::Service;
 
 use super::{Compose, build, transfer};
-use crate::client::is_not_found;
+use crate::client::unless_missing;
 use crate::context::Context;
 use crate::look::Look as _;
 use crate::{image, output};
@@ -126,15 +126,8 @@ pub(super) async fn present<'a>(
 }
 
 async fn inspect(context: &Context, name: String) -> anyhow::Result<(String, Option<Value>)> {
-    match context
-        .client
-        .fetch(format!("/images/{}/json", image::path(&name)))
-        .await
-    {
-        Ok(image) => Ok((name, Some(image))),
-        Err(error) if is_not_found(&error) => Ok((name, None)),
-        Err(error) => Err(error),
-    }
+    let image = unless_missing(image::inspect(context, &name).await)?;
+    Ok((name, image))
 }
 
 /// Returns a service that builds an image. Other services may use the image without the key `build`.

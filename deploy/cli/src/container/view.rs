@@ -71,13 +71,7 @@ pub(crate) struct LogsArgs {
 impl LogsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let container = super::inspect(context, &self.container).await?;
-        let instant = |text: &Option<String>| {
-            text.as_deref()
-                .filter(|text| !text.is_empty())
-                .map(|text| time::instant(text, context.now()))
-                .transpose()
-                .map_err(anyhow::Error::msg)
-        };
+        let instant = |flag: &Option<String>| time::of_flag(flag.as_deref(), context.now());
 
         let request = context
             .client

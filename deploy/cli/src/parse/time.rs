@@ -46,6 +46,13 @@ pub(crate) fn instant(text: &str, now: Timestamp) -> Result<String, String> {
     }
 }
 
+/// Parses a flag with [`instant`]. An empty flag counts as unset.
+pub(crate) fn of_flag(flag: Option<&str>, now: Timestamp) -> anyhow::Result<Option<String>> {
+    let text = flag.filter(|text| !text.is_empty());
+    let parsed = text.map(|text| instant(text, now));
+    parsed.transpose().map_err(anyhow::Error::msg)
+}
+
 /// Formats nanoseconds since 1970 for the API.
 pub(crate) fn show(nanoseconds: i128) -> String {
     format!(

@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::attach::copy_output;
 use crate::client::stream::{Channel, Demultiplexer, Source};
-use crate::client::{escape, is_not_found};
+use crate::client::{escape, unless_missing};
 use crate::context::Context;
 use crate::exit::fail;
 use crate::human::listed_id;
@@ -63,20 +63,16 @@ pub(crate) struct LogFlags {
 
 impl LogsArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (kind, id, spec) = match context.service(&self.target).await {
-            Ok(service) => (
+        let (kind, id, spec) = match unless_missing(context.service(&self.target).await)? {
+            Some(service) => (
                 "services",
                 service.id.clone(),
                 service.spec.task_template.clone(),
             ),
-            Err(error) if is_not_found(&error) => match context.task(&self.target).await {
-                Ok(task) => ("tasks", task.id, task.spec),
-                Err(error) if is_not_found(&error) => {
-                    return Err(fail(1, format!("no such task or service: {}", self.target)));
-                }
-                Err(error) => return Err(error),
+            None => match unless_missing(context.task(&self.target).await)? {
+                Some(task) => ("tasks", task.id, task.spec),
+                None => return Err(fail(1, format!("no such task or service: {}", self.target))),
             },
-            Err(error) => return Err(error),
         };
 
         let tty = spec.container_spec.is_some_and(|container| container.tty);
@@ -103,13 +99,7 @@ impl LogFlags {
         id: &str,
         timestamps: bool,
     ) -> anyhow::Result<Source> {
-        let since = self
-            .since
-            .as_deref()
-            .filter(|since| !since.is_empty())
-            .map(|since| time::instant(since, context.now()))
-            .transpose()
-            .map_err(anyhow::Error::msg)?;
+        let since = time::of_flag(self.since.as_deref(), context.now())?;
         let request = context.client.get(format!("/{kind}/{}/logs", escape(id)));
         let request = request
             .query_if("stdout", true)

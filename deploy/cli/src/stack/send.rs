@@ -16,7 +16,7 @@ use shoal_proto::platform::go_architecture;
 
 use super::deploy::built_services;
 use crate::archive_file::{Keep, save_to};
-use crate::client::is_not_found;
+use crate::client::{is_not_found, unless_missing};
 use crate::compose::build;
 use crate::context::Context;
 use crate::host::{self, HostFlags};
@@ -122,10 +122,7 @@ fn local_daemon(cluster: &Context) -> anyhow::Result<Context> {
 /// Returns `None` if the manager is too old to take images.
 async fn stack_images(cluster: &Context, stack: &str) -> anyhow::Result<Option<StackImages>> {
     let request = cluster.client.get(super::path(stack) + "/images");
-    match request.decode().await {
-        Err(error) if is_not_found(&error) => Ok(None),
-        answer => answer.map(Some),
-    }
+    unless_missing(request.decode().await)
 }
 
 /// Returns the layers that need not be sent. Fails if the cluster takes no images for the stack.

@@ -12,7 +12,7 @@ use shoal_api_types::{Document, ServiceSpec};
 use shoal_provision::import::{Cutover, imported_tag};
 
 use super::swarms::{Host, Swarms};
-use crate::client::{Client, is_not_found};
+use crate::client::{Client, unless_missing};
 use crate::container::copy::pack::pack_contents;
 use crate::credentials::AUTH_HEADER;
 use crate::image::name::Name;
@@ -39,11 +39,7 @@ pub(super) async fn id_of(daemon: &Client, image: &str) -> anyhow::Result<Option
 }
 
 async fn find(daemon: &Client, image: &str) -> anyhow::Result<Option<Image>> {
-    match daemon.get(format!("/images/{image}/json")).decode().await {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if is_not_found(&error) => Ok(None),
-        Err(error) => Err(error),
-    }
+    unless_missing(daemon.get(format!("/images/{image}/json")).decode().await)
 }
 
 /// Returns the images with a digest that no registry has supplied, and that were copied instead.

@@ -11,7 +11,7 @@ use shoal_provision::import::{
 use tokio::time::Instant;
 
 use super::swarms::{Swarms, cluster};
-use crate::client::{ApiError, Client, Filters, is_not_found};
+use crate::client::{ApiError, Client, Filters, unless_missing};
 use crate::credentials::AUTH_HEADER;
 use crate::output;
 
@@ -292,10 +292,7 @@ pub(super) async fn tasks_of(manager: &Client, service_id: &str) -> anyhow::Resu
 
 /// Succeeds for an object that is gone already.
 pub(super) async fn remove(daemon: &Client, path: &str) -> anyhow::Result<()> {
-    match daemon.delete(path).done().await {
-        Err(error) if is_not_found(&error) => Ok(()),
-        other => other,
-    }
+    unless_missing(daemon.delete(path).done().await).map(drop)
 }
 
 /// Waits until `obstacle` returns `None`. After `limit`, fails with the last obstacle.

@@ -9,7 +9,7 @@ use shoal_api_types::{Labels, Task};
 use shoal_provision::upgrade::{Fate, is_lost};
 
 use super::cluster::Cluster;
-use crate::client::{Client, Filters, is_not_found};
+use crate::client::{Client, Filters, unless_missing};
 use crate::machine::daemon::promptly;
 
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
@@ -128,13 +128,6 @@ pub(super) async fn steady(client: &Client, monitor: Duration) -> anyhow::Result
 
 async fn inspect(client: &Client, id: &str) -> anyhow::Result<Option<Container>> {
     unless_missing(promptly(client.get(format!("/containers/{id}/json")).decode()).await)
-}
-
-fn unless_missing<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-    match answer {
-        Err(error) if is_not_found(&error) => Ok(None),
-        answer => answer.map(Some),
-    }
 }
 
 /// Fails if the release is to blame for the end of a container. `events` is the new daemon's stream of [`ENDS`].
