@@ -176,27 +176,8 @@ pub(crate) fn decode(text: &str, plus_is_space: bool) -> String {
 }
 
 fn decode_bytes(text: &str, plus_is_space: bool) -> Vec<u8> {
-    let mut out = Vec::with_capacity(text.len());
-    let bytes = text.as_bytes();
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        let hex = |offset: usize| {
-            bytes
-                .get(at + offset)
-                .and_then(|b| (*b as char).to_digit(16))
-        };
-        match (byte, hex(1), hex(2)) {
-            (b'%', Some(high), Some(low)) => {
-                out.push(u8::try_from(high * 16 + low).unwrap_or(b'?'));
-                at += 3;
-                continue;
-            }
-            (b'+', ..) if plus_is_space => out.push(b' '),
-            _ => out.push(byte),
-        }
-        at += 1;
-    }
-    out
+    let text = text.replace('+', if plus_is_space { " " } else { "+" });
+    percent_encoding::percent_decode_str(&text).collect()
 }
 
 /// Encodes bytes as one segment of a path, or as a name or value of a query.

@@ -76,25 +76,17 @@ impl Look for Value {
 
 /// Returns the object at a path below `root`. Missing objects on the path are created.
 pub(crate) fn object_at<'a>(root: &'a mut Value, path: &str) -> &'a mut Map<String, Value> {
-    let mut value = root;
-    for key in path.split('.').filter(|key| !key.is_empty()) {
-        if !value.is_object() {
-            *value = Value::Object(Map::new());
-        }
-        value = match value {
-            Value::Object(map) => map.entry(key).or_insert(Value::Null),
-            _ => unreachable!("made an object just above"),
-        };
+    if !root.is_object() {
+        *root = Value::Object(Map::new());
     }
-
-    if !value.is_object() {
-        *value = Value::Object(Map::new());
+    let Value::Object(map) = root else {
+        unreachable!("made an object just above")
+    };
+    if path.is_empty() {
+        return map;
     }
-
-    match value {
-        Value::Object(map) => map,
-        _ => unreachable!("made an object just above"),
-    }
+    let (key, rest) = path.split_once('.').unwrap_or((path, ""));
+    object_at(map.entry(key).or_insert(Value::Null), rest)
 }
 
 /// Sets the value at a path below `root`. Missing objects on the path are created.
@@ -113,11 +105,7 @@ pub(crate) fn set_some<T: Into<Value>>(root: &mut Value, path: &str, value: Opti
 /// Sets the list at a path unless `values` is empty.
 pub(crate) fn set_list<T: Into<Value>>(root: &mut Value, path: &str, values: Vec<T>) {
     if !values.is_empty() {
-        set(
-            root,
-            path,
-            Value::Array(values.into_iter().map(Into::into).collect()),
-        );
+        set(root, path, values);
     }
 }
 

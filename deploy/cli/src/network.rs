@@ -1,7 +1,10 @@
 //! The `network` command.
 
+use std::net::IpAddr;
+
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
+use ipnet::IpNet;
 use serde_json::json;
 use shoal_api_types::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamPool, NetworkConnect, NetworkCreate,
@@ -214,10 +217,11 @@ impl CreateArgs {
             bail!("every ip-range, gateway or aux-address must have a corresponding subnet");
         }
 
-        let mut pools: Vec<(Subnet, IpamPool)> = Vec::new();
+        let mut pools: Vec<(IpNet, IpamPool)> = Vec::new();
         for subnet in &self.subnet {
-            let parsed = Subnet::parse(subnet)?;
-            if pools.iter().any(|(other, _)| other.overlaps(&parsed)) {
+            let parsed = parse_subnet(subnet)?;
+            let overlaps = |other: &IpNet| other.contains(&parsed) || parsed.contains(other);
+            if pools.iter().any(|(other, _)| overlaps(other)) {
                 bail!("multiple overlapping subnet configuration is not supported");
             }
             let pool = IpamPool {
@@ -252,12 +256,12 @@ impl CreateArgs {
 
 /// Returns the pool whose subnet contains `address`. The error names the flag's `kind` and `text`.
 fn pool_of<'a>(
-    pools: &'a mut [(Subnet, IpamPool)],
+    pools: &'a mut [(IpNet, IpamPool)],
     kind: &str,
     text: &str,
     address: &str,
 ) -> anyhow::Result<&'a mut IpamPool> {
-    let address = Subnet::parse(address)?;
+    let address = parse_subnet(address)?;
     pools
         .iter_mut()
         .find_map(|(subnet, pool)| subnet.contains(&address).then_some(pool))
@@ -272,55 +276,17 @@ fn set_once(field: &mut String, kind: &str, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// First and last address of a subnet as numbers, so that the same code compares IPv4 and IPv6
-/// subnets.
-struct Subnet {
-    v6: bool,
-    first: u128,
-    last: u128,
-}
-
-impl Subnet {
-    fn parse(text: &str) -> anyhow::Result<Self> {
-        let (address, length) = text
-            .split_once('/')
-            .map_or((text, None), |(address, length)| (address, Some(length)));
-        let invalid = || format!("invalid CIDR address: {text}");
-        let (v6, number) = match address.parse().with_context(invalid)? {
-            std::net::IpAddr::V4(address) => (false, u128::from(address.to_bits())),
-            std::net::IpAddr::V6(address) => (true, address.to_bits()),
-        };
-
-        let width: u32 = if v6 { 128 } else { 32 };
-        let length: u32 = length
-            .map(str::parse)
-            .transpose()
-            .with_context(invalid)?
-            .unwrap_or(width);
-        if length > width {
-            bail!(invalid());
-        }
-
-        let hosts = if width - length == 128 {
-            u128::MAX
-        } else {
-            (1_u128 << (width - length)) - 1
-        };
-
-        Ok(Self {
-            v6,
-            first: number & !hosts,
-            last: number | hosts,
-        })
-    }
-
-    fn contains(&self, other: &Self) -> bool {
-        self.v6 == other.v6 && self.first <= other.first && other.last <= self.last
-    }
-
-    fn overlaps(&self, other: &Self) -> bool {
-        self.v6 == other.v6 && self.first <= other.last && other.first <= self.last
-    }
+/// Parses a subnet. An address without a length stands for itself.
+fn parse_subnet(text: &str) -> anyhow::Result<IpNet> {
+    let invalid = || format!("invalid CIDR address: {text}");
+    let parse = |address: &str| address.parse::<IpAddr>().with_context(invalid);
+    let Some((address, length)) = text.split_once('/') else {
+        return Ok(parse(text)?.into());
+    };
+    let address = parse(address)?;
+    let length: u32 = length.parse().with_context(invalid)?;
+    let subnet = u8::try_from(length).map(|length| IpNet::new(address, length));
+    subnet.ok().and_then(Result::ok).with_context(invalid)
 }
 
 /// Connect a container to a network

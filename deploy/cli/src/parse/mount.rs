@@ -94,7 +94,7 @@ fn field(mount: &mut Mount, key: &str, value: String) -> Result<(), String> {
 
 /// Resolves a relative source, such as `./data`, against the working directory. Returns other
 /// sources unchanged.
-fn absolute(source: &str) -> String {
+pub(super) fn absolute(source: &str) -> String {
     if source.starts_with('.') {
         let folder = std::env::current_dir().unwrap_or_default();
         return normal(&folder.join(source)).to_string_lossy().into_owned();

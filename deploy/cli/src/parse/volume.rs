@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use super::mount::{absolute, normal};
+
 /// Mount requested by a `-v` flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Volume {
@@ -49,18 +51,10 @@ pub(crate) fn volume(text: &str) -> Result<Volume, String> {
 /// Makes a host path absolute. A source that begins with neither `.` nor `/` is the name of a
 /// volume and stays as it is.
 fn resolve(source: &str) -> String {
-    if source.starts_with('.') {
-        let folder = std::env::current_dir().unwrap_or_default();
-        return super::mount::normal(&folder.join(source))
-            .to_string_lossy()
-            .into_owned();
+    match source.starts_with('/') {
+        true => normal(Path::new(source)).to_string_lossy().into_owned(),
+        false => absolute(source),
     }
-    if Path::new(source).is_absolute() {
-        return super::mount::normal(Path::new(source))
-            .to_string_lossy()
-            .into_owned();
-    }
-    source.to_owned()
 }
 
 #[cfg(test)]

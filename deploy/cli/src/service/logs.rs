@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use clap::Args;
+use percent_encoding::percent_decode_str;
 
 use crate::attach::copy_output;
 use crate::client::stream::{Channel, Demultiplexer, Source};
@@ -166,15 +167,10 @@ impl LogFlags {
             .filter_map(|pair| pair.split_once('='))
             .map(|(key, value)| (unescape(key), unescape(value)))
             .collect();
-        let task = details
-            .get("com.docker.swarm.task.id")
-            .cloned()
-            .unwrap_or_default();
-        let node = details
-            .get("com.docker.swarm.node.id")
-            .cloned()
-            .unwrap_or_default();
-        let prefix = prefixes.of(context, self, &task, &node).await;
+        let detail = |key: &str| details.get(key).map_or("", String::as_str);
+        let task = detail("com.docker.swarm.task.id");
+        let node = detail("com.docker.swarm.node.id");
+        let prefix = prefixes.of(context, self, task, node).await;
         let extra: Vec<String> = details
             .iter()
             .filter(|(key, _)| !key.starts_with("com.docker.swarm."))
@@ -239,27 +235,8 @@ impl Prefixes {
 
 /// Decodes the details of a log line, which are escaped as in a URL's query.
 fn unescape(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let code = (*first == b'%').then(|| text_of(tail.get(..2))).flatten();
-        match code {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = tail.get(2..).unwrap_or_default();
-            }
-            None => {
-                bytes.push(if *first == b'+' { b' ' } else { *first });
-                rest = tail;
-            }
-        }
-    }
-
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn text_of(digits: Option<&[u8]>) -> Option<u8> {
-    u8::from_str_radix(std::str::from_utf8(digits?).ok()?, 16).ok()
+    let text = text.replace('+', " ");
+    percent_decode_str(&text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

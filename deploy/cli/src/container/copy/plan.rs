@@ -1,11 +1,12 @@
 //! Decides into which directory and under which name a copy is unpacked. The rules are those of
 //! `docker cp`, which follow `cp -a`.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
 use crate::exit::fail;
+use crate::parse::mount::normal;
 
 /// File or directory to copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,15 +68,7 @@ fn names_current(path: &str) -> bool {
 }
 
 fn clean(path: &Path) -> PathBuf {
-    let mut cleaned = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir => drop(cleaned.pop()),
-            _ => {}
-        }
-    }
-    cleaned
+    normal(&Path::new("/").join(path))
 }
 
 /// Returns the absolute form of a local path. A slash or dot at the end is kept.
