@@ -203,7 +203,7 @@ impl<'a> Monitor<'a> {
             stdout: true,
             stderr: true,
         };
-        let attached = attach_to(self.compose.context, &container.id, streams, None, false).await?;
+        let attached = attach_to(self.compose.context, &container.id, streams, None).await?;
         let (reader, _) = tokio::io::split(attached.stream);
         Ok(Some(self.print(container, Source::Hijacked(reader)).await?))
     }

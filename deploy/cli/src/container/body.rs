@@ -11,7 +11,7 @@ use super::options::ContainerOptions;
 use crate::look::{Look as _, set, set_list, set_some};
 use crate::parse::optional::given;
 use crate::parse::{csv, limit, pair, port, size, volume};
-use crate::service::spec::healthcheck;
+use crate::service::spec::{healthcheck, parse_all};
 
 /// Standard streams of a container that the command line attaches to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,10 +95,11 @@ impl ContainerOptions {
         self.ports(&mut body)?;
         self.storage(&mut body)?;
         self.networks(&mut body)?;
-        self.limits(&mut body);
-        self.block_io(&mut body)?;
-        self.security(&mut body)?;
-        self.host(&mut body)?;
+        let host = &mut body["HostConfig"];
+        self.limits(host);
+        self.block_io(host)?;
+        self.security(host)?;
+        self.host(host)?;
         Ok(body)
     }
 
@@ -210,26 +211,17 @@ impl ContainerOptions {
         set_list(body, "HostConfig.Dns", options.dns.clone());
         set_list(body, "HostConfig.DnsOptions", options.dns_option.clone());
         set_list(body, "HostConfig.DnsSearch", options.dns_search.clone());
-        set_list(
-            body,
-            "HostConfig.ExtraHosts",
-            options
-                .add_host
-                .iter()
-                .map(|(name, address)| format!("{name}:{address}"))
-                .collect(),
-        );
+        let hosts = options.add_host.iter();
+        let hosts = hosts.map(|(name, address)| format!("{name}:{address}"));
+        set_list(body, "HostConfig.ExtraHosts", hosts.collect());
         set_list(body, "HostConfig.Links", options.link.clone());
         let mut endpoints = Map::new();
         let mut mode = None;
         for (index, flag) in options.network.iter().enumerate() {
             let (name, mut endpoint) = endpoint(flag)?;
             if index == 0 {
-                let aliases: Vec<String> = endpoint
-                    .texts("Aliases")
-                    .into_iter()
-                    .chain(options.network_alias.iter().cloned())
-                    .collect();
+                let mut aliases = endpoint.texts("Aliases");
+                aliases.extend_from_slice(&options.network_alias);
                 set_list(&mut endpoint, "Aliases", aliases);
                 set_some(
                     &mut endpoint,
@@ -287,142 +279,104 @@ impl ContainerOptions {
         Ok(())
     }
 
-    fn limits(&self, body: &mut Value) {
+    fn limits(&self, host: &mut Value) {
         let options = &self.limits;
-        let mut put = |field: &str, value: Option<Value>| {
-            set_some(body, &format!("HostConfig.{field}"), value)
-        };
 
-        put("Memory", options.memory.map(Value::from));
-        put(
-            "MemoryReservation",
-            options.memory_reservation.map(Value::from),
-        );
-        put("MemorySwap", options.memory_swap.map(Value::from));
-        put(
-            "MemorySwappiness",
-            options.memory_swappiness.map(Value::from),
-        );
-        put(
+        set_some(host, "Memory", options.memory);
+        set_some(host, "MemoryReservation", options.memory_reservation);
+        set_some(host, "MemorySwap", options.memory_swap);
+        set_some(host, "MemorySwappiness", options.memory_swappiness);
+        set_some(
+            host,
             "OomKillDisable",
-            options.oom_kill_disable.then(|| Value::from(true)),
+            options.oom_kill_disable.then_some(true),
         );
-        put("OomScoreAdj", options.oom_score_adj.map(Value::from));
-        put("NanoCpus", options.cpus.map(Value::from));
-        put("CpuShares", options.cpu_shares.map(Value::from));
-        put("CpuPeriod", options.cpu_period.map(Value::from));
-        put("CpuQuota", options.cpu_quota.map(Value::from));
-        put("CpuRealtimePeriod", options.cpu_rt_period.map(Value::from));
-        put(
-            "CpuRealtimeRuntime",
-            options.cpu_rt_runtime.map(Value::from),
-        );
-        put("CpusetCpus", options.cpuset_cpus.clone().map(Value::from));
-        put("CpusetMems", options.cpuset_mems.clone().map(Value::from));
-        put("PidsLimit", options.pids_limit.map(Value::from));
-        put("ShmSize", options.shm_size.map(Value::from));
-        put(
-            "CgroupParent",
-            options.cgroup_parent.clone().map(Value::from),
-        );
-        put("CgroupnsMode", options.cgroupns.clone().map(Value::from));
+        set_some(host, "OomScoreAdj", options.oom_score_adj);
+        set_some(host, "NanoCpus", options.cpus);
+        set_some(host, "CpuShares", options.cpu_shares);
+        set_some(host, "CpuPeriod", options.cpu_period);
+        set_some(host, "CpuQuota", options.cpu_quota);
+        set_some(host, "CpuRealtimePeriod", options.cpu_rt_period);
+        set_some(host, "CpuRealtimeRuntime", options.cpu_rt_runtime);
+        set_some(host, "CpusetCpus", options.cpuset_cpus.clone());
+        set_some(host, "CpusetMems", options.cpuset_mems.clone());
+        set_some(host, "PidsLimit", options.pids_limit);
+        set_some(host, "ShmSize", options.shm_size);
+        set_some(host, "CgroupParent", options.cgroup_parent.clone());
+        set_some(host, "CgroupnsMode", options.cgroupns.clone());
         let ulimits = limit::last_ulimits(&options.ulimit);
         let ulimits = Vec::from_iter(ulimits.iter().map(|limit| json!(limit)));
-        set_list(body, "HostConfig.Ulimits", ulimits);
+        set_list(host, "Ulimits", ulimits);
     }
 
     /// Sets the weights and rate limits of block devices.
-    fn block_io(&self, body: &mut Value) -> anyhow::Result<()> {
+    fn block_io(&self, host: &mut Value) -> anyhow::Result<()> {
         let options = &self.limits;
-        set_some(body, "HostConfig.BlkioWeight", options.blkio_weight);
+        set_some(host, "BlkioWeight", options.blkio_weight);
 
         let weights = per_device(&options.blkio_weight_device, "Weight", integer)?;
-        set_list(body, "HostConfig.BlkioWeightDevice", weights);
+        set_list(host, "BlkioWeightDevice", weights);
 
         let read_bps = per_device(&options.device_read_bps, "Rate", bytes)?;
-        set_list(body, "HostConfig.BlkioDeviceReadBps", read_bps);
+        set_list(host, "BlkioDeviceReadBps", read_bps);
 
         let write_bps = per_device(&options.device_write_bps, "Rate", bytes)?;
-        set_list(body, "HostConfig.BlkioDeviceWriteBps", write_bps);
+        set_list(host, "BlkioDeviceWriteBps", write_bps);
 
         let read_iops = per_device(&options.device_read_iops, "Rate", integer)?;
-        set_list(body, "HostConfig.BlkioDeviceReadIOps", read_iops);
+        set_list(host, "BlkioDeviceReadIOps", read_iops);
 
         let write_iops = per_device(&options.device_write_iops, "Rate", integer)?;
-        set_list(body, "HostConfig.BlkioDeviceWriteIOps", write_iops);
+        set_list(host, "BlkioDeviceWriteIOps", write_iops);
 
         Ok(())
     }
 
-    fn security(&self, body: &mut Value) -> anyhow::Result<()> {
+    fn security(&self, host: &mut Value) -> anyhow::Result<()> {
         let options = &self.security;
-        let mut put = |field: &str, value: Option<Value>| {
-            set_some(body, &format!("HostConfig.{field}"), value)
-        };
 
-        put(
-            "ReadonlyRootfs",
-            options.read_only.then(|| Value::from(true)),
-        );
-        put("Privileged", options.privileged.then(|| Value::from(true)));
-        put("IpcMode", options.ipc.clone().map(Value::from));
-        put("PidMode", options.pid.clone().map(Value::from));
-        put("UTSMode", options.uts.clone().map(Value::from));
-        put("UsernsMode", options.userns.clone().map(Value::from));
-        set_list(body, "HostConfig.GroupAdd", options.group_add.clone());
-        set_list(body, "HostConfig.CapAdd", options.cap_add.clone());
-        set_list(body, "HostConfig.CapDrop", options.cap_drop.clone());
-        set_list(
-            body,
-            "HostConfig.SecurityOpt",
-            options
-                .security_opt
-                .iter()
-                .map(|option| security_option(option))
-                .collect::<anyhow::Result<Vec<_>>>()?,
-        );
-        set_list(
-            body,
-            "HostConfig.Devices",
-            options
-                .device
-                .iter()
-                .filter(|flag| !Device::is_cdi_name(flag))
-                .map(|flag| device(flag))
-                .collect::<anyhow::Result<Vec<_>>>()?,
-        );
+        set_some(host, "ReadonlyRootfs", options.read_only.then_some(true));
+        set_some(host, "Privileged", options.privileged.then_some(true));
+        set_some(host, "IpcMode", options.ipc.clone());
+        set_some(host, "PidMode", options.pid.clone());
+        set_some(host, "UTSMode", options.uts.clone());
+        set_some(host, "UsernsMode", options.userns.clone());
+        set_list(host, "GroupAdd", options.group_add.clone());
+        set_list(host, "CapAdd", options.cap_add.clone());
+        set_list(host, "CapDrop", options.cap_drop.clone());
+        let security_options = parse_all(&options.security_opt, security_option)?;
+        set_list(host, "SecurityOpt", security_options);
+        let mut files = options.device.clone();
+        files.retain(|flag| !Device::is_cdi_name(flag));
+        set_list(host, "Devices", parse_all(&files, device)?);
         let requests = devices::requests(&options.gpus, &options.device)?;
-        set_list(body, "HostConfig.DeviceRequests", requests);
+        set_list(host, "DeviceRequests", requests);
         set_list(
-            body,
-            "HostConfig.DeviceCgroupRules",
+            host,
+            "DeviceCgroupRules",
             options.device_cgroup_rule.clone(),
         );
         if !options.sysctl.is_empty() {
-            set(body, "HostConfig.Sysctls", pair::map(&options.sysctl));
+            set(host, "Sysctls", pair::map(&options.sysctl));
         }
 
         Ok(())
     }
 
-    fn host(&self, body: &mut Value) -> anyhow::Result<()> {
-        set(
-            body,
-            "HostConfig.RestartPolicy",
-            restart_policy(&self.restart)?,
-        );
-        set(body, "HostConfig.AutoRemove", self.rm);
-        set_some(body, "HostConfig.Init", self.init);
-        set_some(body, "HostConfig.Runtime", self.runtime.clone());
+    fn host(&self, host: &mut Value) -> anyhow::Result<()> {
+        set(host, "RestartPolicy", restart_policy(&self.restart)?);
+        set(host, "AutoRemove", self.rm);
+        set_some(host, "Init", self.init);
+        set_some(host, "Runtime", self.runtime.clone());
         set_some(
-            body,
-            "HostConfig.ContainerIDFile",
+            host,
+            "ContainerIDFile",
             given(self.cidfile.as_ref()).map(|file| file.to_string_lossy().into_owned()),
         );
         if self.log_driver.is_some() || !self.log_opt.is_empty() {
             set(
-                body,
-                "HostConfig.LogConfig",
+                host,
+                "LogConfig",
                 json!({
                     "Type": self.log_driver.clone().unwrap_or_default(),
                     "Config": pair::map(&self.log_opt),
@@ -431,7 +385,7 @@ impl ContainerOptions {
         }
 
         if !self.annotation.is_empty() {
-            set(body, "HostConfig.Annotations", pair::map(&self.annotation));
+            set(host, "Annotations", pair::map(&self.annotation));
         }
 
         Ok(())

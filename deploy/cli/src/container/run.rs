@@ -262,7 +262,7 @@ impl Launch {
         id: &str,
         proxy: Option<SignalProxy>,
     ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
-        let hijacked = attach_to(context, id, self.attached, self.keys.as_deref(), false)
+        let hijacked = attach_to(context, id, self.attached, self.keys.as_deref())
             .await
             .map_err(|error| before_start(error, 125))?;
         let condition = if self.removes { "removed" } else { "next-exit" };
@@ -307,13 +307,11 @@ pub(crate) async fn attach_to(
     id: &str,
     attached: Attached,
     detach_keys: Option<&str>,
-    logs: bool,
 ) -> anyhow::Result<Hijacked> {
     let request = context
         .client
         .post(format!("/containers/{}/attach", escape(id)))
-        .query_if("stream", true)
-        .query_if("logs", logs);
+        .query_if("stream", true);
     let request = request
         .query_if("stdin", attached.stdin)
         .query_if("stdout", attached.stdout)
@@ -455,20 +453,13 @@ impl AttachArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
-        foreground(
-            context,
-            id,
-            hijacked,
-            Streams {
-                stdin,
-                tty,
-                detach_keys,
-            },
-            exit,
-            proxy,
-        )
-        .await
+        let hijacked = attach_to(context, id, attached, keys.as_deref()).await?;
+        let streams = Streams {
+            stdin,
+            tty,
+            detach_keys,
+        };
+        foreground(context, id, hijacked, streams, exit, proxy).await
     }
 }
 
@@ -544,7 +535,7 @@ impl StartArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
+        let hijacked = attach_to(context, id, attached, keys.as_deref()).await?;
         let condition = if container.truth("HostConfig.AutoRemove") {
             "removed"
         } else {
@@ -561,19 +552,12 @@ impl StartArgs {
                 Some(_) => fail(1, format!("{error:#}")),
                 None => error,
             })?;
-        foreground(
-            context,
-            id,
-            hijacked,
-            Streams {
-                stdin,
-                tty,
-                detach_keys,
-            },
-            exit,
-            proxy,
-        )
-        .await
+        let streams = Streams {
+            stdin,
+            tty,
+            detach_keys,
+        };
+        foreground(context, id, hijacked, streams, exit, proxy).await
     }
 }
 

@@ -259,7 +259,7 @@ fn apply_rollback(policy: &mut Option<UpdateConfig>, flags: &RollbackFlags) {
 }
 
 /// Parses each value of a repeated flag.
-pub(super) fn parse_all<T>(
+pub(crate) fn parse_all<T>(
     flags: &[String],
     parse: fn(&str) -> anyhow::Result<T>,
 ) -> anyhow::Result<Vec<T>> {
