@@ -11,54 +11,41 @@ pub struct ApiError {
 }
 
 impl ApiError {
+    fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self { status, message }
+    }
+
     /// Returns the error for an invalid request.
     pub fn invalid(message: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::BAD_REQUEST,
-            message: message.into(),
-        }
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// Returns the error for wrong credentials.
     pub fn unauthorized(message: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::UNAUTHORIZED,
-            message: message.into(),
-        }
+        Self::new(StatusCode::UNAUTHORIZED, message)
     }
 
     /// Returns the error for an object or a route that does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::NOT_FOUND,
-            message: message.into(),
-        }
+        Self::new(StatusCode::NOT_FOUND, message)
     }
 
     /// Returns the error for a route or an option of the Docker Engine API that Shoal does not
     /// support.
     pub fn not_implemented(message: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::NOT_IMPLEMENTED,
-            message: message.into(),
-        }
+        Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
 
     /// Returns the error for a request whose body is longer than the route accepts.
     pub fn too_large(limit_bytes: usize) -> Self {
         let message = format!("request body is larger than {limit_bytes} bytes");
-        Self {
-            status: StatusCode::PAYLOAD_TOO_LARGE,
-            message,
-        }
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, message)
     }
 
     /// Names the part of the request to which the error belongs.
     pub(crate) fn about(self, subject: &str) -> Self {
-        Self {
-            status: self.status,
-            message: format!("{subject}: {}", self.message),
-        }
+        Self::new(self.status, format!("{subject}: {}", self.message))
     }
 
     pub fn status(&self) -> StatusCode {
@@ -72,10 +59,7 @@ impl ApiError {
 
 impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
-        Self {
-            status: status_of(failure.kind),
-            message: failure.message,
-        }
+        Self::new(status_of(failure.kind), failure.message)
     }
 }
 

@@ -18,15 +18,10 @@ use crate::swarm::access::Cluster;
 use crate::swarm::networks as cluster_networks;
 use crate::swarm::networks::ServiceInfo;
 
-/// Returns the cluster for reading, or `None` if this node is not a manager.
-async fn cluster(context: &Context) -> Option<Cluster> {
-    Cluster::look(context).await
-}
-
 pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let filters = request.query.filters()?;
     let mut networks = context.engine.networks().list(&filters)?;
-    let shared = match cluster(&context).await {
+    let shared = match Cluster::look(&context).await {
         Some(cluster) => cluster_networks::list(&cluster, &filters)?,
         // A worker knows only the cluster networks that its containers use.
         None => cluster_networks::list_known(
@@ -92,7 +87,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     }
     let networks = context.engine.networks();
     let controller = networks.controller();
-    let Some(cluster) = cluster(&context).await else {
+    let Some(cluster) = Cluster::look(&context).await else {
         let known = controller.cluster_networks();
         let found = cluster_networks::find_known(&known, text)?;
         let mut network = cluster_networks::inspect_known(found);
@@ -149,7 +144,7 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         cluster_networks::create(&cluster, &request.caller, body).await?
     } else {
         request.caller.require_admin("a local network")?;
-        if cluster(&context).await.is_some_and(|cluster| {
+        if Cluster::look(&context).await.is_some_and(|cluster| {
             cluster
                 .network_by_name(&body.name)
                 .is_some_and(|one| one.spec.name == body.name)
@@ -240,7 +235,7 @@ pub(super) async fn disconnect(context: Arc<Context>, mut request: Request) -> A
 pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
     let filters = request.query.filters()?;
     let mut report = context.engine.networks().prune(&filters).await?;
-    if let Some(cluster) = cluster(&context).await {
+    if let Some(cluster) = Cluster::look(&context).await {
         let until = filters.instant("until", context.engine.options().clock.now())?;
         let is_spared = |network: &shoal_proto::object::Network| {
             until.is_some_and(|until| network.meta.created_at > until)

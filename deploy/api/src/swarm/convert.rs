@@ -70,3 +70,17 @@ pub(crate) fn duration(member: &str, nanoseconds: i64) -> Result<Duration, ApiEr
 pub(crate) fn nanoseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
+
+/// Returns dockerd's error for a word that a member cannot have.
+fn invalid_word(member: &str, word: &str) -> ApiError {
+    ApiError::invalid(format!("invalid {member}: {word:?}"))
+}
+
+/// Returns `default` for a zero or empty value, which is how Go's clients omit a member.
+fn given_or<T: Default + PartialEq>(given: T, default: T) -> T {
+    if given == T::default() {
+        default
+    } else {
+        given
+    }
+}

@@ -38,9 +38,7 @@ pub(crate) trait Payload: Sized + Send + Sync + 'static {
     }
 
     fn create(spec: ConfigSpec) -> ControlRequest;
-    /// Returns the id of the object that was created, or `None` if the response does not answer a
-    /// request to create such an object.
-    fn created(response: &ControlResponse) -> Option<String>;
+
     fn update(&self, version: u64, labels: Labels) -> ControlRequest;
     fn remove(&self) -> ControlRequest;
 }
@@ -67,13 +65,6 @@ impl Payload for Secret {
 
     fn create(spec: ConfigSpec) -> ControlRequest {
         ControlRequest::CreateSecret(convert::secret_spec(spec))
-    }
-
-    fn created(response: &ControlResponse) -> Option<String> {
-        match response {
-            ControlResponse::Secret(secret) => Some(secret.id.to_string()),
-            _ => None,
-        }
     }
 
     fn update(&self, version: u64, labels: Labels) -> ControlRequest {
@@ -111,13 +102,6 @@ impl Payload for Config {
 
     fn create(spec: ConfigSpec) -> ControlRequest {
         ControlRequest::CreateConfig(spec)
-    }
-
-    fn created(response: &ControlResponse) -> Option<String> {
-        match response {
-            ControlResponse::Config(config) => Some(config.id.to_string()),
-            _ => None,
-        }
     }
 
     fn update(&self, version: u64, labels: Labels) -> ControlRequest {
@@ -162,8 +146,11 @@ pub(crate) async fn create<P: Payload>(context: Arc<Context>, mut request: Reque
     let cluster = Cluster::unconfirmed(&context)?;
     let spec = convert::payload_spec(P::SPEC, body(&mut request).await?)?;
     request.record.name_object(&spec.name);
-    let response = cluster.submit(&request.caller, P::create(spec)).await?;
-    let id = P::created(&response).ok_or_else(|| unexpected(&response))?;
+    let id = match cluster.submit(&request.caller, P::create(spec)).await? {
+        ControlResponse::Secret(secret) => secret.id.to_string(),
+        ControlResponse::Config(config) => config.id.to_string(),
+        other => return Err(unexpected(&other)),
+    };
     json_status(StatusCode::CREATED, &serde_json::json!({ "ID": id }))
 }
 

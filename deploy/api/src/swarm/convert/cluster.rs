@@ -9,7 +9,7 @@ use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, Labels, LogDriver, RaftSpec};
 
 use super::ca::{ca_config, external_cas_json, tls_info};
-use super::{duration, nanoseconds, node, task};
+use super::{duration, given_or, nanoseconds, node, task};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -46,23 +46,14 @@ pub(crate) fn cluster_spec(
     // A negative limit keeps all tasks.
     let history = spec.orchestration.task_history_retention_limit;
     let history = history.map_or(base.task_history_limit, i64::cast_unsigned);
-    let or_base = |given: Duration, base: Duration| if given.is_zero() { base } else { given };
     let converted = ClusterSpec {
-        name: if spec.name.is_empty() {
-            base.name.clone()
-        } else {
-            spec.name
-        },
+        name: given_or(spec.name, base.name.clone()),
         labels: labels(spec.labels, &base.labels),
         task_history_limit: history,
         raft: raft(&spec.raft, &base.raft)?,
-        heartbeat_period: or_base(heartbeat, base.heartbeat_period),
-        node_cert_expiry: or_base(expiry, base.node_cert_expiry),
-        force_rotate: if ca.force_rotate == 0 {
-            base.force_rotate
-        } else {
-            ca.force_rotate
-        },
+        heartbeat_period: given_or(heartbeat, base.heartbeat_period),
+        node_cert_expiry: given_or(expiry, base.node_cert_expiry),
+        force_rotate: given_or(ca.force_rotate, base.force_rotate),
         // dockerd takes an absent setting for "off", so any update by an SDK may unlock its managers.
         auto_lock_managers: spec
             .encryption_config
@@ -107,11 +98,10 @@ fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
             u32::MAX
         ))),
     };
-    let or_base = |given: u64, base: u64| if given == 0 { base } else { given };
     Ok(RaftSpec {
-        snapshot_interval: or_base(raft.snapshot_interval, base.snapshot_interval),
+        snapshot_interval: given_or(raft.snapshot_interval, base.snapshot_interval),
         keep_old_snapshots: raft.keep_old_snapshots.unwrap_or(base.keep_old_snapshots),
-        log_entries_for_slow_followers: or_base(
+        log_entries_for_slow_followers: given_or(
             raft.log_entries_for_slow_followers,
             base.log_entries_for_slow_followers,
         ),
@@ -214,16 +204,8 @@ fn pools(
             })
         })
         .collect::<Result<Vec<_>, _>>()?;
-    let pools = if given.is_empty() {
-        defaults.pools
-    } else {
-        given
-    };
-    let subnet_size = if subnet_size == 0 {
-        u32::from(defaults.subnet_size)
-    } else {
-        subnet_size
-    };
+    let pools = given_or(given, defaults.pools);
+    let subnet_size = given_or(subnet_size, u32::from(defaults.subnet_size));
     let subnet_size = u8::try_from(subnet_size)
         .ok()
         .filter(|size| (8..=29).contains(size))

@@ -8,7 +8,7 @@ use shoal_proto::spec::{
     SeccompMode, SecretReference, Ulimit,
 };
 
-use super::{Resolve, duration, mount, nanoseconds, unsupported};
+use super::{Resolve, duration, given_or, invalid_word, mount, nanoseconds, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -113,11 +113,7 @@ fn privileges(privileges: model::Privileges) -> Result<Privileges, ApiError> {
         apparmor_disabled: match privileges.app_armor.unwrap_or_default().mode.as_str() {
             "" | "default" => false,
             "disabled" => true,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "invalid AppArmor mode: {other:?}"
-                )));
-            }
+            other => return Err(invalid_word("AppArmor mode", other)),
         },
     })
 }
@@ -134,9 +130,7 @@ fn seccomp(seccomp: &model::Seccomp) -> Result<SeccompMode, ApiError> {
                 .map(SeccompMode::Custom)
                 .ok_or_else(|| ApiError::invalid("Seccomp.Profile is not base64 of a JSON text"))
         }
-        other => Err(ApiError::invalid(format!(
-            "invalid seccomp mode: {other:?}"
-        ))),
+        other => Err(invalid_word("seccomp mode", other)),
     }
 }
 
@@ -164,17 +158,11 @@ fn file_target(member: &str, file: Option<model::FileTarget>) -> Result<FileTarg
             "{member}: File.Name must not be empty"
         )));
     }
-    let or_root = |text: String| {
-        if text.is_empty() {
-            "0".to_owned()
-        } else {
-            text
-        }
-    };
+
     Ok(FileTarget {
         name: file.name,
-        uid: or_root(file.uid),
-        gid: or_root(file.gid),
+        uid: given_or(file.uid, "0".to_owned()),
+        gid: given_or(file.gid, "0".to_owned()),
         mode: file.mode,
     })
 }
@@ -206,17 +194,11 @@ fn config(
 
 pub(super) fn container_spec_json(spec: &ContainerSpec) -> model::ContainerSpec {
     let target = |target: &FileTarget| {
-        let FileTarget {
-            name,
-            uid,
-            gid,
-            mode,
-        } = target.clone();
         Some(model::FileTarget {
-            name,
-            uid,
-            gid,
-            mode,
+            name: target.name.clone(),
+            uid: target.uid.clone(),
+            gid: target.gid.clone(),
+            mode: target.mode,
         })
     };
     model::ContainerSpec {

@@ -5,7 +5,7 @@ use shoal_engine::model::{
 };
 use shoal_proto::spec::{Mount, MountKind, ReadOnlyDepth};
 
-use super::replaced;
+use super::{invalid_word, replaced};
 use crate::error::ApiError;
 
 pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
@@ -17,7 +17,7 @@ pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
             let instead = "use the type volume, bind or tmpfs";
             return Err(replaced(&format!("a mount of type {other}"), instead));
         }
-        other => return Err(ApiError::invalid(format!("invalid MountType: {other:?}"))),
+        other => return Err(invalid_word("MountType", other)),
     };
     // Some clients send the options of all kinds, and fill in one.
     fn is_set<T: Default + PartialEq>(options: Option<&T>) -> bool {

@@ -12,7 +12,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::time::Timestamp;
 
-use super::{Resolve, duration, nanoseconds, task, unsupported};
+use super::{Resolve, duration, given_or, invalid_word, nanoseconds, task, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -95,11 +95,7 @@ fn update_config(member: &str, config: &model::UpdateConfig) -> Result<UpdateCon
                 )));
             }
         },
-        monitor: if monitor.is_zero() {
-            defaults.monitor
-        } else {
-            monitor
-        },
+        monitor: given_or(monitor, defaults.monitor),
         max_failure_ratio: ratio,
         order: match config.order.as_str() {
             "" | "stop-first" => UpdateOrder::StopFirst,
@@ -118,11 +114,7 @@ fn endpoint_spec(spec: &model::EndpointSpec) -> Result<EndpointSpec, ApiError> {
         mode: match spec.mode.to_ascii_lowercase().as_str() {
             "" | "vip" => EndpointMode::Vip,
             "dnsrr" => EndpointMode::Dnsrr,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "invalid resolution mode: {other:?}"
-                )));
-            }
+            other => return Err(invalid_word("resolution mode", other)),
         },
         ports: spec.ports.iter().map(port).collect::<Result<_, _>>()?,
     })
@@ -145,18 +137,14 @@ fn port(port: &model::PortConfig) -> Result<PortConfig, ApiError> {
             "" | "tcp" => Protocol::Tcp,
             "udp" => Protocol::Udp,
             "sctp" => Protocol::Sctp,
-            other => return Err(ApiError::invalid(format!("invalid protocol: {other:?}"))),
+            other => return Err(invalid_word("protocol", other)),
         },
         target: number("TargetPort", port.target_port)?,
         published: number("PublishedPort", port.published_port)?,
         mode: match port.publish_mode.to_ascii_lowercase().as_str() {
             "" | "ingress" => PublishMode::Ingress,
             "host" => PublishMode::Host,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "invalid publish mode: {other:?}"
-                )));
-            }
+            other => return Err(invalid_word("publish mode", other)),
         },
         ..PortConfig::default()
     })

@@ -13,7 +13,10 @@ use shoal_proto::spec::{
 use shoal_engine::container::validate::logging::LogOptions;
 use shoal_engine::model::LogConfig;
 
-use super::{Resolve, container, duration, nanoseconds, network, service, unsupported};
+use super::{
+    Resolve, container, duration, given_or, invalid_word, nanoseconds, network, service,
+    unsupported,
+};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -145,11 +148,7 @@ fn restart_policy(policy: &model::RestartPolicy) -> Result<RestartPolicy, ApiErr
             "" | "any" => RestartCondition::Any,
             "none" => RestartCondition::None,
             "on-failure" => RestartCondition::OnFailure,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "invalid RestartCondition: {other:?}"
-                )));
-            }
+            other => return Err(invalid_word("RestartCondition", other)),
         },
         delay: time("RestartPolicy.Delay", policy.delay, defaults.delay)?,
         max_attempts: policy.max_attempts.unwrap_or(defaults.max_attempts),
@@ -214,11 +213,7 @@ pub(super) fn task_spec_json(spec: &TaskSpec) -> model::TaskSpec {
         networks: spec.networks.iter().map(attachment_json).collect(),
         log_driver: spec.log_driver.as_ref().map(log_driver_json),
         force_update: spec.force_update,
-        runtime: if spec.runtime.is_empty() {
-            "container".to_owned()
-        } else {
-            spec.runtime.clone()
-        },
+        runtime: given_or(spec.runtime.as_str(), "container").to_owned(),
     }
 }
 
