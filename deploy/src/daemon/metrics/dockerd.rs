@@ -49,38 +49,26 @@ fn membership(page: &mut Page, node: &Node) {
 
 fn cluster(page: &mut Page, manager: &ManagerHandle) {
     let store = manager.local();
-    page.head(
-        "swarm_manager_nodes",
-        "gauge",
-        "The number of nodes in each state",
-    );
-    for state in [
+    let states = [
         NodeState::Disconnected,
         NodeState::Down,
         NodeState::Ready,
         NodeState::Unknown,
-    ] {
-        let count = store
-            .nodes()
-            .filter(|node| node.status.state == state)
-            .count();
-        page.line("swarm_manager_nodes", &[("state", state.as_str())], count);
-    }
+    ];
+    let counts = states.map(|state| {
+        let nodes = store.nodes().filter(|node| node.status.state == state);
+        (vec![("state", state.as_str().to_owned())], nodes.count())
+    });
+    let help = "The number of nodes in each state";
+    page.family("swarm_manager_nodes", help, counts);
     let mut tasks = BTreeMap::from(TaskState::ALL.map(|state| (state, 0)));
     for (_, state, count) in store.task_counts() {
         *tasks.entry(state).or_default() += count;
     }
-    page.head(
-        "swarm_manager_tasks_total",
-        "gauge",
-        "The number of tasks in each state",
-    );
+    let name = "swarm_manager_tasks_total";
+    page.head(name, "gauge", "The number of tasks in each state");
     for (state, count) in tasks {
-        page.line(
-            "swarm_manager_tasks_total",
-            &[("state", state.as_str())],
-            count,
-        );
+        page.line(name, &[("state", state.as_str())], count);
     }
     for (kind, count) in [
         ("configs", store.configs().len()),
@@ -100,17 +88,14 @@ fn cluster(page: &mut Page, manager: &ManagerHandle) {
 
 /// Adds the durations of container actions and of the steps of a container's start.
 fn actions(page: &mut Page, counted: &Metrics) {
+    let name = "engine_daemon_container_actions_seconds";
     page.head(
-        "engine_daemon_container_actions_seconds",
+        name,
         "histogram",
         "The number of seconds it takes to process each container action",
     );
     for action in Action::ALL {
-        page.histogram(
-            "engine_daemon_container_actions_seconds",
-            action.as_str(),
-            &counted.action(action).snapshot(),
-        );
+        page.histogram(name, action.as_str(), &counted.action(action).snapshot());
     }
     page.head(
         "shoal_container_start_step_seconds",
@@ -135,21 +120,14 @@ fn actions(page: &mut Page, counted: &Metrics) {
 
 /// Adds the numbers of containers and the properties of the host.
 fn describe_engine(page: &mut Page, info: &EngineInfo) {
-    page.head(
-        "engine_daemon_container_states_containers",
-        "gauge",
-        "The count of containers in various states",
-    );
+    let name = "engine_daemon_container_states_containers";
+    page.head(name, "gauge", "The count of containers in various states");
     for (state, count) in [
         ("paused", info.containers_paused),
         ("running", info.containers_running),
         ("stopped", info.containers_stopped),
     ] {
-        page.line(
-            "engine_daemon_container_states_containers",
-            &[("state", state)],
-            count,
-        );
+        page.line(name, &[("state", state)], count);
     }
     page.one(
         "engine_daemon_engine_cpus_cpus",

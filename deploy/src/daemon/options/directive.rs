@@ -74,17 +74,6 @@ pub(super) struct Directive {
 }
 
 impl Directive {
-    const fn new(key: &'static str, kind: Kind, effect: Effect, help: &'static str) -> Self {
-        Self {
-            key,
-            flag: Some(key),
-            short: None,
-            kind,
-            effect,
-            help,
-        }
-    }
-
     const fn flag(self, flag: &'static str) -> Self {
         Self {
             flag: Some(flag),
@@ -139,7 +128,14 @@ const RAFT_TIMING: Effect = Idle("raft measures its timing");
 const NO_STORE: Effect = Refused("a cluster needs no external store; use `swarm init`");
 
 const fn directive(key: &'static str, kind: Kind, effect: Effect, help: &'static str) -> Directive {
-    Directive::new(key, kind, effect, help)
+    Directive {
+        key,
+        flag: Some(key),
+        short: None,
+        kind,
+        effect,
+        help,
+    }
 }
 
 /// All options in the order of `--help`.
