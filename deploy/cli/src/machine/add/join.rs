@@ -1,6 +1,6 @@
 //! Founds the cluster on an installed machine, or joins the machine to it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -98,12 +98,29 @@ impl<'a> Joiner<'a> {
             }
             (result, _) => result,
         };
-        result.map_err(|error| match format!("{error:#}") {
-            text if text.contains("Address already in use") => anyhow::anyhow!(
-                "{text}\nBeside a Docker swarm, choose other ports: --port 2378 --data-path-port 4790"
-            ),
-            _ => error,
-        })
+        match result {
+            Err(error) if status_of(&error) >= Some(500) && self.is_port_taken(machine).await => {
+                bail!(
+                    "{error:#}\nBeside a Docker swarm, choose other ports: --port 2378 --data-path-port 4790"
+                )
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether another program listens at the managers' port. The daemon's error has no code for this.
+    async fn is_port_taken(&self, machine: &Candidate<'_>) -> bool {
+        let own = [
+            Some(Ipv4Addr::LOCALHOST.into()),
+            machine.shell.master.address,
+        ];
+        for address in own.into_iter().flatten() {
+            let port = SocketAddr::new(address, self.addresses.port).to_string();
+            if check_reach(machine, &[port]).await.is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Makes a machine a ready node with the labels.
