@@ -15,6 +15,7 @@ pub(crate) mod transfer;
 mod tree;
 mod verify;
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -23,7 +24,7 @@ use super::client::escape;
 use super::container::lifecycle::PruneAllArgs;
 use super::context::Context;
 use super::each;
-use super::exit::{Failures, fail};
+use super::exit::Failures;
 use super::flags::Switch as _;
 use super::human;
 use super::image_build::BuildArgs;
@@ -231,7 +232,7 @@ impl TagArgs {
         let (repository, tag) = split_name(&self.target);
         let has_two_tags = !split_name(repository).1.is_empty();
         if has_two_tags || repository.len() < self.target.len() && tag.is_empty() {
-            return Err(fail(1, "invalid reference format"));
+            bail!("invalid reference format");
         }
         context
             .client

@@ -26,6 +26,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use futures::TryStreamExt as _;
 use serde_json::Value;
 use shoal_build_client::connection::Connection;
@@ -176,7 +177,7 @@ impl BuildArgs {
         if self.quiet {
             return match self.progress {
                 None | Some(Mode::Auto | Mode::Quiet) => Ok(Mode::Quiet),
-                Some(_) => Err(fail(1, "--quiet shows no progress: leave out --progress")),
+                Some(_) => bail!("--quiet shows no progress: leave out --progress"),
             };
         }
         let default = || variable("BUILDKIT_PROGRESS").unwrap_or_default();
@@ -184,7 +185,7 @@ impl BuildArgs {
             Some(mode) => Ok(mode),
             None => default()
                 .parse()
-                .map_err(|error| fail(1, format!("BUILDKIT_PROGRESS: {error}"))),
+                .map_err(|error| anyhow!("BUILDKIT_PROGRESS: {error}")),
         }
     }
 

@@ -2,13 +2,13 @@
 
 use std::io::Read as _;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use clap::Args;
 
 use super::client::status_of;
 use super::context::Context;
 use super::credentials::{Credentials, Logins, Registry, Stored};
-use super::exit::{fail, silent};
+use super::exit::silent;
 use super::look::Look as _;
 use super::output;
 use super::terminal::{self, Prompt};
@@ -95,16 +95,10 @@ impl LoginArgs {
         }
 
         if self.password.is_some() {
-            return Err(fail(
-                1,
-                "conflicting options: cannot specify both --password and --password-stdin",
-            ));
+            bail!("conflicting options: cannot specify both --password and --password-stdin");
         }
         if self.username.as_deref().unwrap_or_default().is_empty() {
-            return Err(fail(
-                1,
-                "the --password-stdin option requires --username to be set",
-            ));
+            bail!("the --password-stdin option requires --username to be set");
         }
 
         let mut text = String::new();
@@ -122,10 +116,7 @@ impl LoginArgs {
 /// login, which an empty answer selects.
 async fn ask(username: &str, password: String, known: &str) -> anyhow::Result<Credentials> {
     if (username.is_empty() || password.is_empty()) && !terminal::stdin_is_terminal() {
-        return Err(fail(
-            1,
-            "Error: Cannot perform an interactive login from a non TTY device",
-        ));
+        bail!("Error: Cannot perform an interactive login from a non TTY device");
     }
 
     let mut prompt = Prompt::default();
@@ -140,7 +131,7 @@ async fn ask(username: &str, password: String, known: &str) -> anyhow::Result<Cr
             username = known.to_owned();
         }
         if username.is_empty() {
-            return Err(fail(1, "Error: Non-null Username Required"));
+            bail!("Error: Non-null Username Required");
         }
     }
 
@@ -148,7 +139,7 @@ async fn ask(username: &str, password: String, known: &str) -> anyhow::Result<Cr
     if password.is_empty() {
         password = prompt.ask_hidden("Password: ").await?;
         if password.is_empty() {
-            return Err(fail(1, "Error: Password Required"));
+            bail!("Error: Password Required");
         }
     }
 

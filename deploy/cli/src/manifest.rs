@@ -3,6 +3,7 @@
 
 mod lists;
 
+use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use super::client::status_of;
 use super::context::Context;
 use super::credentials::AUTH_HEADER;
-use super::exit::{Failures, fail};
+use super::exit::Failures;
 use super::image::name::Name;
 use super::image::path;
 use super::image::progress::{self, To};
@@ -191,7 +192,7 @@ async fn find(context: &Context, name: Name<'_>) -> anyhow::Result<RemoteManifes
         .map_err(|error| login.explain(error))?;
     let manifest = found.text("Manifest");
     if manifest.is_empty() {
-        return Err(fail(1, "the daemon does not return manifests: update it"));
+        bail!("the daemon does not return manifests: update it");
     }
     Ok(RemoteManifest {
         descriptor: found.at("Descriptor").clone(),
@@ -237,7 +238,7 @@ impl AnnotateArgs {
             return Ok(());
         }
         let text = "manifest entry for image has unsupported os/arch combination";
-        Err(fail(1, format!("{text}: {system}/{architecture}")))
+        bail!("{text}: {system}/{architecture}")
     }
 }
 
@@ -246,8 +247,7 @@ impl CreateArgs {
         let list = Name::parse(&self.list).or_latest();
         let is_known = lists.has(&list);
         if is_known && !self.amend {
-            let text = "refusing to amend an existing manifest list with no --amend flag";
-            return Err(fail(1, text));
+            bail!("refusing to amend an existing manifest list with no --amend flag");
         }
 
         // A failure for one image must not leave a list with the others.
@@ -258,7 +258,7 @@ impl CreateArgs {
             if !is_known || lists.image(&list, &name).is_err() {
                 let found = find(context, name).await?;
                 if !found.manifest.at("manifests").is_null() {
-                    return Err(fail(1, format!("{} is a manifest list", name.familiar())));
+                    bail!("{} is a manifest list", name.familiar());
                 }
                 entries.push((name, entry(name.full(), found)));
             }
@@ -299,10 +299,7 @@ impl PushArgs {
             .send()
             .await
             .map_err(|error| match status_of(&error) {
-                Some(404) => fail(
-                    1,
-                    "this daemon cannot push manifest lists: use a newer Shoal",
-                ),
+                Some(404) => anyhow!("this daemon cannot push manifest lists: use a newer Shoal"),
                 _ => error,
             })?;
         let pushed = progress::follow(response, To::Stdout).await;

@@ -3,13 +3,14 @@
 pub(crate) mod drain;
 mod stats;
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use shoal_api_types::{Document, Info, Labels, Node, NodeSpec};
 use shoal_proto::level::release_of;
 
 use super::client::{Filters, escape};
 use super::context::Context;
-use super::exit::{Failures, fail};
+use super::exit::Failures;
 use super::human::{binary_size, printable, printable_json};
 use super::listing::{Listing, Row, row};
 use super::order::natural;
@@ -189,11 +190,10 @@ async fn reference(context: &Context, name: &str) -> anyhow::Result<String> {
     }
     let info = context.info().await?;
     match info.swarm.node_id.as_str() {
-        "" => Err(fail(
-            1,
+        "" => bail!(
             "This node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" \
-             to connect this node to swarm and try again.",
-        )),
+             to connect this node to swarm and try again."
+        ),
         id => Ok(id.to_owned()),
     }
 }
@@ -419,7 +419,7 @@ impl UpdateArgs {
         }
         for key in &self.label_rm {
             if spec.labels.remove(key).is_none() {
-                return Err(fail(1, format!("key {key} doesn't exist in node's labels")));
+                bail!("key {key} doesn't exist in node's labels");
             }
         }
         spec.labels.extend(pair::labels(&self.label_add));

@@ -9,7 +9,7 @@ mod upgrade;
 
 use std::io::BufRead as _;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{ClusterSpec, Document, InitBody, JoinBody, Swarm, UnlockBody};
@@ -17,7 +17,6 @@ use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 
 use super::client::Request;
 use super::context::Context;
-use super::exit::fail;
 use super::flags::Switch as _;
 use super::output;
 use super::parse::duration;
@@ -377,7 +376,7 @@ impl UnlockKeyArgs {
             let swarm = context.swarm().await?;
             let spec = swarm.info.spec.clone();
             if spec.encryption_config.auto_lock_managers != Some(true) {
-                return Err(fail(1, "cannot rotate because autolock is not turned on"));
+                bail!("cannot rotate because autolock is not turned on");
             }
             update(context, &swarm, spec)?
                 .query("rotateManagerUnlockKey", "true")
@@ -393,7 +392,7 @@ impl UnlockKeyArgs {
 
         let key = unlock_key(context).await?;
         if key.is_empty() {
-            return Err(fail(1, "no unlock key is set"));
+            bail!("no unlock key is set");
         }
 
         if self.quiet {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use shoal_buildkit::control::{
 };
 
 use crate::context::Context;
-use crate::exit::{Failures, fail};
+use crate::exit::Failures;
 use crate::human::ago;
 use crate::listing::{Listing, Row, row};
 use crate::output;
@@ -100,19 +101,19 @@ async fn find(connection: &Connection, name: Option<&str>) -> anyhow::Result<Ent
             let id = name.unwrap_or_default().rsplit('/').next();
             let id = id.unwrap_or_default();
             if id.is_empty() {
-                return Err(fail(1, "the ID of the build is empty"));
+                bail!("the ID of the build is empty");
             }
             let mut fitting = fitting.filter(|entry| entry.record.r#ref.starts_with(id));
             let first = fitting.next();
             if fitting.next().is_some() {
-                return Err(fail(1, format!("several builds begin with {id}")));
+                bail!("several builds begin with {id}");
             }
             first
         }
     };
     found.ok_or_else(|| {
         let what = name.map_or_else(|| "no build".to_owned(), |name| format!("no build {name}"));
-        fail(1, format!("the history has {what}"))
+        anyhow!("the history has {what}")
     })
 }
 

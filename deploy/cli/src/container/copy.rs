@@ -7,7 +7,7 @@ mod unpack;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use clap::Args;
 use serde_json::Value;
@@ -17,7 +17,6 @@ use plan::{CopySource, Destination, directory_and_base};
 use super::target::{Kind, Target};
 use crate::client::stream::Source;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::image::stdin_stream;
 use crate::look::Look as _;
 use crate::{human, output, terminal};
@@ -65,8 +64,8 @@ impl CopyArgs {
 
     pub(crate) async fn run_in(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
         match (in_container(&self.source), in_container(&self.destination)) {
-            (Some(_), Some(_)) => Err(fail(1, "copying between containers is not supported")),
-            (None, None) => Err(fail(1, "must specify at least one container source")),
+            (Some(_), Some(_)) => bail!("copying between containers is not supported"),
+            (None, None) => bail!("must specify at least one container source"),
             (Some((container, path)), None) => {
                 let container = kind.resolve(context, container).await?;
                 self.copy_out(context, &container, path).await
@@ -109,10 +108,7 @@ impl CopyArgs {
         let local_path = plan::absolute(&self.destination)?;
         let parent = directory_and_base(&local_path).0;
         if !Path::new(&parent).is_dir() {
-            return Err(fail(
-                1,
-                format!("invalid output path: directory \"{parent}\" does not exist"),
-            ));
+            bail!("invalid output path: directory \"{parent}\" does not exist");
         }
 
         let response = request.send().await?;
@@ -153,9 +149,7 @@ impl CopyArgs {
         if let Some(stat) = found {
             let mode = stat.number("mode");
             if mode & SPECIAL != 0 {
-                let message =
-                    format!("destination \"{shown}\" must be a directory or a regular file");
-                return Err(fail(1, message));
+                bail!("destination \"{shown}\" must be a directory or a regular file");
             }
             destination.exists = true;
             destination.is_directory = mode & DIRECTORY != 0;
@@ -167,10 +161,7 @@ impl CopyArgs {
             .query_if("copyUIDGID", self.archive);
         if self.source == "-" {
             if !destination.is_directory {
-                return Err(fail(
-                    1,
-                    format!("destination \"{shown}\" must be a directory"),
-                ));
+                bail!("destination \"{shown}\" must be a directory");
             }
             return request
                 .query("path", &destination.path)

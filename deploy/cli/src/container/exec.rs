@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
@@ -63,7 +64,7 @@ impl ExecArgs {
         let (container, command) = split_target(&self.command);
         let stdin = self.interactive && !self.detach;
         if self.tty && stdin && !terminal::stdin_is_terminal() {
-            return Err(fail(1, "the input device is not a TTY"));
+            bail!("the input device is not a TTY");
         }
 
         let keys = context.logins.detach_keys(self.detach_keys.as_deref());

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use clap::Args;
 use serde_json::Value;
 
@@ -176,7 +177,7 @@ fn write_id_file(path: &Path, id: &str) -> anyhow::Result<()> {
     let mut file = create_id_file(path)?;
     file.write_all(id.as_bytes()).map_err(|error| {
         let _ = std::fs::remove_file(path);
-        anyhow::anyhow!(
+        anyhow!(
             "cannot write the container ID file {}: {error}",
             path.display()
         )
@@ -186,11 +187,11 @@ fn write_id_file(path: &Path, id: &str) -> anyhow::Result<()> {
 /// Creates the file for `--cidfile`.
 fn create_id_file(path: &Path) -> anyhow::Result<File> {
     File::create_new(path).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => anyhow::anyhow!(
+        ErrorKind::AlreadyExists => anyhow!(
             "container ID file found, make sure the other container isn't running or delete {}",
             path.display()
         ),
-        _ => anyhow::anyhow!(
+        _ => anyhow!(
             "cannot create the container ID file {}: {error}",
             path.display()
         ),
@@ -386,10 +387,7 @@ pub(super) async fn foreground(
     let code = tokio::select! {
         code = main => code?,
         () = size => 0,
-        () = signals => {
-            let message = "got 3 SIGTERM/SIGINTs, forcefully exiting; the container keeps running";
-            return Err(fail(1, message));
-        }
+        () = signals => bail!("got 3 SIGTERM/SIGINTs, forcefully exiting; the container keeps running"),
     };
 
     if code == 0 { Ok(()) } else { Err(silent(code)) }
@@ -421,23 +419,17 @@ impl AttachArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let container = super::inspect(context, &self.container).await?;
         if !container.truth("State.Running") {
-            return Err(fail(
-                1,
-                "You cannot attach to a stopped container, start it first",
-            ));
+            bail!("You cannot attach to a stopped container, start it first");
         }
 
         if container.truth("State.Paused") {
-            return Err(fail(
-                1,
-                "You cannot attach to a paused container, unpause it first",
-            ));
+            bail!("You cannot attach to a paused container, unpause it first");
         }
 
         let tty = container.truth("Config.Tty");
         let stdin = !self.no_stdin && container.truth("Config.OpenStdin");
         if tty && stdin && !terminal::stdin_is_terminal() {
-            return Err(fail(1, "the input device is not a TTY"));
+            bail!("the input device is not a TTY");
         }
 
         let keys = context.logins.detach_keys(self.detach_keys.as_deref());
@@ -494,18 +486,12 @@ impl StartArgs {
         if self.checkpoint.is_some()
             && (self.attach || self.interactive || self.containers.len() > 1)
         {
-            return Err(fail(
-                1,
-                "you cannot restore multiple containers at once, nor attach to a restored one",
-            ));
+            bail!("you cannot restore multiple containers at once, nor attach to a restored one");
         }
 
         if self.attach || self.interactive {
             let [name] = self.containers.as_slice() else {
-                return Err(fail(
-                    1,
-                    "you cannot start and attach multiple containers at once",
-                ));
+                bail!("you cannot start and attach multiple containers at once");
             };
             return self.attached(context, name).await;
         }
@@ -549,7 +535,7 @@ impl StartArgs {
             .done()
             .await
             .map_err(|error| match status_of(&error) {
-                Some(_) => fail(1, format!("{error:#}")),
+                Some(_) => anyhow!("{error:#}"),
                 None => error,
             })?;
         let streams = Streams {

@@ -1,5 +1,6 @@
 //! Commands that show containers: inspect, logs, top and port.
 
+use anyhow::bail;
 use clap::Args;
 use serde_json::Value;
 
@@ -8,7 +9,6 @@ use crate::attach::copy_output;
 use crate::client::escape;
 use crate::client::stream::Source;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::look::Look as _;
 use crate::parse::time;
 use crate::{each, output, table};
@@ -178,10 +178,9 @@ impl PortArgs {
         }
 
         match self.port {
-            Some(port) if lines.is_empty() => Err(fail(
-                1,
-                format!("no public port '{port}' published for {}", self.container),
-            )),
+            Some(port) if lines.is_empty() => {
+                bail!("no public port '{port}' published for {}", self.container)
+            }
             _ => Ok(()),
         }
     }

@@ -9,7 +9,6 @@ use shoal_proto::boolean;
 use super::Contexts;
 use super::store::{DEFAULT, DOCKER, Entry, TlsFile};
 use crate::client::endpoint::{Endpoint, tls};
-use crate::exit::fail;
 use crate::look::Look as _;
 use crate::output;
 use crate::parse::csv;
@@ -48,7 +47,7 @@ impl CreateArgs {
         contexts.check_new(name)?;
         let mut entry = if !self.docker.is_empty() {
             if self.from.is_some() {
-                return Err(fail(1, "cannot use --docker flag when --from is set"));
+                bail!("cannot use --docker flag when --from is set");
             }
             let mut entry = Entry::new(name);
             set_docker(contexts, &mut entry, &self.docker)?;

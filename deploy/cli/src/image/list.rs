@@ -1,12 +1,12 @@
 //! The commands `image ls` and `images`.
 
+use anyhow::bail;
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::client::Filters;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::human;
 use crate::listing::{Listing, Row, row};
 use crate::look::Look as _;
@@ -107,7 +107,7 @@ impl ListArgs {
             ("--format", self.format.is_some()),
         ];
         match conflicts.into_iter().find(|(_, given)| *given) {
-            Some((flag, _)) => Err(fail(1, format!("{flag} is not supported with --tree"))),
+            Some((flag, _)) => bail!("{flag} is not supported with --tree"),
             None => Ok(()),
         }
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::Args;
 use futures::Stream;
@@ -12,7 +12,6 @@ use super::platform::PlatformOption;
 use super::progress::{self, To};
 use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
-use crate::exit::fail;
 use crate::terminal;
 
 pub(crate) type Chunks = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
@@ -64,7 +63,7 @@ impl LoadArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let platform = self.platform.document(&context.client, 48).await?;
         if self.input.is_none() && terminal::stdin_is_terminal() {
-            return Err(fail(1, "requested load from stdin, but stdin is empty"));
+            bail!("requested load from stdin, but stdin is empty");
         }
         let tar = content(self.input.as_deref()).await?;
         let response = context

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use anyhow::anyhow;
 use shoal_build_client::request::CacheEntry;
 use shoal_build_client::session::content::Store;
 
-use crate::exit::fail;
 use crate::output;
 use crate::parse::csv;
 
@@ -94,17 +94,12 @@ impl Caches {
 
 fn attribute(entry: &CacheEntry, name: &str, flag: &str, text: &str) -> anyhow::Result<String> {
     let value = entry.attributes.get(name).cloned();
-    value.ok_or_else(|| {
-        fail(
-            1,
-            format!("invalid {flag} '{text}': {name}=FOLDER is missing"),
-        )
-    })
+    value.ok_or_else(|| anyhow!("invalid {flag} '{text}': {name}=FOLDER is missing"))
 }
 
 /// Parses `type=…,…`, or the name of an image.
 fn entry(flag: &str, text: &str) -> anyhow::Result<CacheEntry> {
-    let invalid = |why: &str| fail(1, format!("invalid {flag} '{text}': {why}"));
+    let invalid = |why: &str| anyhow!("invalid {flag} '{text}': {why}");
     let image = |name: &str| BTreeMap::from([("ref".to_owned(), name.to_owned())]);
     let mut attributes = BTreeMap::new();
     for (name, value) in csv::pairs(text).map_err(|why| invalid(&why))? {

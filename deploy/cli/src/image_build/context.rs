@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use shoal_build_client::request::new_id;
@@ -15,7 +15,6 @@ use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_util::io::StreamReader;
 
-use crate::exit::fail;
 use crate::parse::pair;
 
 use super::origin;
@@ -64,8 +63,7 @@ impl Inputs {
         let mut inputs = Self::default();
         match (context, file) {
             ("-", Some("-")) => {
-                let text = "standard input cannot be the build context and the Dockerfile";
-                return Err(fail(1, text));
+                bail!("standard input cannot be the build context and the Dockerfile")
             }
             ("-", file) => inputs.take_stdin(file, stdin)?,
             (address, file) if is_remote(address) => {
@@ -84,12 +82,9 @@ impl Inputs {
                 inputs.shared_key = key(&folder);
                 match file {
                     Some("-") => inputs.dockerfile_in_memory(read_dockerfile(stdin)?),
-                    Some(path) if is_remote(path) => {
-                        let text = format!(
-                            "--file must be a local file: download {path}, and pass it with '--file -'"
-                        );
-                        return Err(fail(1, text));
-                    }
+                    Some(path) if is_remote(path) => bail!(
+                        "--file must be a local file: download {path}, and pass it with '--file -'"
+                    ),
                     Some(path) => inputs.dockerfile_at(Path::new(path)),
                     None => inputs.dockerfile_at(&folder.join(DEFAULT_NAME)),
                 }
@@ -124,10 +119,9 @@ impl Inputs {
             return Ok(());
         }
         if let Some(file) = file {
-            let text = format!(
+            bail!(
                 "standard input is no archive, so it is the Dockerfile, and --file {file} names another one"
             );
-            return Err(fail(1, text));
         }
         self.dockerfile_in_memory(read_dockerfile(Cursor::new(begin).chain(stdin))?);
         let empty = Source::Memory(BTreeMap::new());
@@ -245,13 +239,10 @@ fn is_remote(place: &str) -> bool {
 fn open_folder(path: &str, what: &str) -> anyhow::Result<PathBuf> {
     let folder = PathBuf::from(path);
     let metadata = std::fs::metadata(&folder);
-    let metadata = metadata.map_err(|error| fail(1, format!("{what} {path}: {error}")))?;
+    let metadata = metadata.map_err(|error| anyhow!("{what} {path}: {error}"))?;
     match metadata.is_dir() {
         true => Ok(folder),
-        false => Err(fail(
-            1,
-            format!("{what} {path} is a file: name its folder, and the Dockerfile with --file"),
-        )),
+        false => bail!("{what} {path} is a file: name its folder, and the Dockerfile with --file"),
     }
 }
 
@@ -270,7 +261,7 @@ fn read_dockerfile(mut source: impl Read) -> anyhow::Result<Bytes> {
         .read_to_end(&mut text)
         .context("cannot read standard input")?;
     match text.is_empty() {
-        true => Err(fail(1, "the Dockerfile from standard input is empty")),
+        true => bail!("the Dockerfile from standard input is empty"),
         false => Ok(text.into()),
     }
 }

@@ -1,12 +1,12 @@
 //! The daemon and the user's logins, as the build client needs them.
 
+use anyhow::bail;
 use futures::future::BoxFuture;
 use shoal_build_client::connection::{Daemon, Stream};
 use shoal_build_client::session::{Account, Accounts};
 
 use crate::client::{Client, is_not_found};
 use crate::credentials::{Logins, Registry};
-use crate::exit::fail;
 
 /// Opens connections to the builder through the daemon's API.
 pub(crate) struct Api<'a>(pub(crate) &'a Client);
@@ -24,10 +24,9 @@ impl Daemon for Api<'_> {
             });
             match request.upgrade("h2c").await {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn Stream>),
-                Err(error) if is_not_found(&error) => Err(fail(
-                    1,
-                    format!("the daemon at {} has no builder", self.0.endpoint()),
-                )),
+                Err(error) if is_not_found(&error) => {
+                    bail!("the daemon at {} has no builder", self.0.endpoint())
+                }
                 Err(error) => Err(error),
             }
         })

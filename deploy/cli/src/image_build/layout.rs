@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_build_client::request::Export;
@@ -10,7 +10,6 @@ use shoal_build_client::session::content::Store;
 use shoal_build_client::session::outputs::Target;
 use shoal_proto::boolean;
 
-use crate::exit::fail;
 use crate::image::name::Name;
 
 /// An OCI layout. The daemon writes the contents, and the client writes the index.
@@ -28,10 +27,10 @@ impl Layout {
             return Ok(None);
         };
         if layouts.next().is_some() {
-            return Err(fail(1, "only one --output can have tar=false"));
+            bail!("only one --output can have tar=false");
         }
         let Some(Target::File(folder)) = export.target.take() else {
-            return Err(fail(1, "an --output with tar=false needs dest=FOLDER"));
+            bail!("an --output with tar=false needs dest=FOLDER");
         };
 
         let tag = |name: &str| Name::parse(name).or_latest().version().to_owned();

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
 use shoal_build_client::request::Export;
 use shoal_build_client::session::outputs::Target;
 use shoal_proto::boolean;
 
 use crate::credentials::Registry;
-use crate::exit::fail;
 use crate::image::name::Name;
 use crate::parse::csv;
 
@@ -25,8 +25,7 @@ pub(super) fn exports(flags: &BuildArgs) -> anyhow::Result<Vec<Export>> {
         exports.push(image());
     }
     if to_stdout(&exports) > 1 {
-        let text = "only one --output can go to standard output: add dest=FILE to the others";
-        return Err(fail(1, text));
+        bail!("only one --output can go to standard output: add dest=FILE to the others");
     }
     // An output without effect, with which people only fill the cache.
     exports.retain(|export| export.kind != "cacheonly");
@@ -52,10 +51,7 @@ pub(super) fn exports(flags: &BuildArgs) -> anyhow::Result<Vec<Export>> {
         }
         let is_pushed = export.attributes.get("push").is_some_and(|on| on == "true");
         if is_pushed && !export.attributes.contains_key("name") {
-            return Err(fail(
-                1,
-                "--push needs the image's name: add --tag REGISTRY/NAME",
-            ));
+            bail!("--push needs the image's name: add --tag REGISTRY/NAME");
         }
     }
     Ok(exports)
@@ -85,7 +81,7 @@ fn image() -> Export {
 
 /// Finds wrong names before the build, at whose end the daemon needs them.
 fn check_tag(name: &str) -> anyhow::Result<()> {
-    let invalid = |why: &str| fail(1, format!("invalid --tag '{name}': {why}"));
+    let invalid = |why: &str| anyhow!("invalid --tag '{name}': {why}");
     if name.contains('@') {
         return Err(invalid("a digest is no tag"));
     }
@@ -141,7 +137,7 @@ pub(super) fn take_pushes(exports: &mut [Export]) -> Vec<String> {
 
 /// Parses one `--output`.
 fn export(text: &str) -> anyhow::Result<Export> {
-    let invalid = |why: &str| fail(1, format!("invalid --output '{text}': {why}"));
+    let invalid = |why: &str| anyhow!("invalid --output '{text}': {why}");
     if text == "-" {
         return archive("tar", BTreeMap::new(), Some("-"), text);
     }
@@ -209,10 +205,7 @@ fn archive(
 ) -> anyhow::Result<Export> {
     let target = match place {
         None | Some("-" | "") if crate::terminal::stdout_is_terminal() => {
-            let text = format!(
-                "invalid --output '{text}': an archive cannot go to the terminal; add dest=FILE"
-            );
-            return Err(fail(1, text));
+            bail!("invalid --output '{text}': an archive cannot go to the terminal; add dest=FILE")
         }
         None | Some("-" | "") => Target::Stdout,
         Some(path) => Target::File(path.into()),
@@ -243,8 +236,7 @@ fn annotation_of(text: &str) -> anyhow::Result<(String, String)> {
     };
     if !KINDS.contains(&kind) {
         let kinds = KINDS.join(", ");
-        let text = format!("invalid --annotation '{text}': expected one of {kinds} before ':'");
-        return Err(fail(1, text));
+        bail!("invalid --annotation '{text}': expected one of {kinds} before ':'");
     }
     Ok((
         format!("annotation-{kind}{platform}.{rest}"),

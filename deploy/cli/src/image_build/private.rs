@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use anyhow::{anyhow, bail};
 use shoal_build_client::session::agents::{Agent, DEFAULT_AGENT};
 use shoal_build_client::session::secrets::Secret;
 
-use crate::exit::fail;
 use crate::parse::csv;
 
 /// Returns the secrets by their ids.
@@ -15,7 +15,7 @@ pub(super) fn secrets(
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> anyhow::Result<BTreeMap<String, Secret>> {
     let secrets = flags.iter().map(|text| {
-        let invalid = |why: String| fail(1, format!("invalid --secret '{text}': {why}"));
+        let invalid = |why: String| anyhow!("invalid --secret '{text}': {why}");
         secret(text, variable).map_err(invalid)
     });
     secrets.collect()
@@ -74,16 +74,14 @@ pub(super) fn agents(
             .map(PathBuf::from)
             .collect();
         let agent = match (places.is_empty(), &socket) {
-            (false, _) => Agent::at(places)
-                .map_err(|error| fail(1, format!("invalid --ssh '{text}': {error:#}")))?,
-            (true, Some(socket)) => Agent::Socket(socket.into()),
-            (true, None) => {
-                let text = format!(
-                    "invalid --ssh '{text}': no agent runs here (SSH_AUTH_SOCK is not set); name a key \
-                     with --ssh {id}=FILE"
-                );
-                return Err(fail(1, text));
+            (false, _) => {
+                Agent::at(places).map_err(|error| anyhow!("invalid --ssh '{text}': {error:#}"))?
             }
+            (true, Some(socket)) => Agent::Socket(socket.into()),
+            (true, None) => bail!(
+                "invalid --ssh '{text}': no agent runs here (SSH_AUTH_SOCK is not set); name a key \
+                     with --ssh {id}=FILE"
+            ),
         };
         let id = if id.is_empty() { DEFAULT_AGENT } else { id };
         agents.insert(id.to_owned(), agent);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use shoal_build_client::session::outputs::OutputFile;
 use shoal_proto::boolean;
 
-use crate::exit::{fail, silent};
+use crate::exit::silent;
 use crate::look::Look as _;
 use crate::output;
 use crate::parse::csv;
@@ -31,19 +31,16 @@ impl Question {
     /// Reads `--call` and `--check`. Returns `None` for a usual build.
     pub(super) fn parse(flags: &BuildArgs) -> anyhow::Result<Option<Self>> {
         let text = match (&flags.call, flags.check) {
-            (Some(_), true) => {
-                return Err(fail(1, "--check stands for --call=check: use one of them"));
-            }
+            (Some(_), true) => bail!("--check stands for --call=check: use one of them"),
             (Some(text), false) => text,
             (None, true) => "check",
             (None, false) => return Ok(None),
         };
         let invalid = || {
-            let text = format!(
+            anyhow!(
                 "invalid --call '{text}': expected build, check, outline or targets, and then perhaps \
                  format=json or ignorestatus=true"
-            );
-            fail(1, text)
+            )
         };
         let mut question = Self {
             name: String::new(),

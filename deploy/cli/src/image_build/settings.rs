@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
 use shoal_proto::boolean;
 
-use crate::exit::fail;
 use crate::parse::{csv, limit, pair};
 
 use super::flags::BuildArgs;
@@ -101,20 +101,16 @@ fn attestations(flags: &BuildArgs) -> anyhow::Result<Options> {
     for text in &flags.attest {
         let mut kind = None;
         let mut rest = Vec::new();
-        for (name, value) in csv::pairs(text).map_err(|why| fail(1, why))? {
+        for (name, value) in csv::pairs(text).map_err(anyhow::Error::msg)? {
             match (name.as_str(), value) {
                 ("type", Some(value)) => kind = Some(value),
                 (_, Some(value)) => rest.push(format!("{name}={value}")),
-                (_, None) => {
-                    let text = format!("invalid --attest '{text}': '{name}' must be name=value");
-                    return Err(fail(1, text));
-                }
+                (_, None) => bail!("invalid --attest '{text}': '{name}' must be name=value"),
             }
         }
         let kind = kind.filter(|kind| ["sbom", "provenance"].contains(&kind.as_str()));
         let kind = kind.ok_or_else(|| {
-            let text = format!("invalid --attest '{text}': expected type=sbom or type=provenance");
-            fail(1, text)
+            anyhow!("invalid --attest '{text}': expected type=sbom or type=provenance")
         })?;
         wanted.insert(kind, rest.join(","));
     }
@@ -124,10 +120,7 @@ fn attestations(flags: &BuildArgs) -> anyhow::Result<Options> {
             Some(true) => drop(wanted.insert(kind.to_owned(), String::new())),
             Some(false) => drop(wanted.remove(kind)),
             None if value.contains('=') => drop(wanted.insert(kind.to_owned(), value.clone())),
-            None => {
-                let text = format!("invalid --{kind} '{value}': expected true, false or options");
-                return Err(fail(1, text));
-            }
+            None => bail!("invalid --{kind} '{value}': expected true, false or options"),
         }
     }
     wanted.retain(|_, options| !boolean::is_true_in(options, "disabled"));
@@ -139,10 +132,7 @@ fn network(flags: &BuildArgs) -> anyhow::Result<Option<String>> {
     match flags.network.as_deref() {
         None | Some("" | "default") => Ok(None),
         Some(mode @ ("host" | "none")) => Ok(Some(mode.to_owned())),
-        Some(other) => {
-            let text = format!("invalid --network '{other}': expected default, host or none");
-            Err(fail(1, text))
-        }
+        Some(other) => bail!("invalid --network '{other}': expected default, host or none"),
     }
 }
 
@@ -152,8 +142,7 @@ fn hosts(flags: &BuildArgs, around: &Surroundings<'_>) -> anyhow::Result<Option<
         let address = match (address.as_str(), &around.gateway) {
             ("host-gateway", Some(gateway)) => gateway,
             ("host-gateway", None) => {
-                let text = "--add-host: the daemon has no address for host-gateway";
-                return Err(fail(1, text));
+                bail!("--add-host: the daemon has no address for host-gateway")
             }
             _ => address,
         };
@@ -165,7 +154,7 @@ fn hosts(flags: &BuildArgs, around: &Surroundings<'_>) -> anyhow::Result<Option<
 fn ulimits(flags: &BuildArgs) -> anyhow::Result<Option<String>> {
     let mut limits = Vec::new();
     for text in &flags.ulimit {
-        let ulimit = limit::ulimit(text).map_err(|why| fail(1, why))?;
+        let ulimit = limit::ulimit(text).map_err(anyhow::Error::msg)?;
         limits.push(format!("{}={}:{}", ulimit.name, ulimit.soft, ulimit.hard));
     }
     Ok((!limits.is_empty()).then(|| limits.join(",")))
@@ -191,12 +180,9 @@ pub(super) fn entitlements(flags: &BuildArgs) -> anyhow::Result<Vec<String>> {
             "network.host" | "security.insecure" | "device" => allowed.push(text.clone()),
             // buildx asks for these rights before it reads or writes files. Here, the flags that name files suffice.
             "fs" | "fs.read" | "fs.write" | "ssh" => {}
-            _ => {
-                let text = format!(
-                    "invalid --allow '{text}': expected network.host, security.insecure or device"
-                );
-                return Err(fail(1, text));
-            }
+            _ => bail!(
+                "invalid --allow '{text}': expected network.host, security.insecure or device"
+            ),
         }
     }
     if flags.network.as_deref() == Some("host") {

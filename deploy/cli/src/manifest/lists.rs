@@ -4,10 +4,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
-use crate::exit::fail;
 use crate::image::name::Name;
 use crate::look::Look as _;
 
@@ -45,7 +44,7 @@ impl Lists {
         let folder = self.folder(list);
         let entries = match std::fs::read_dir(&folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Err(fail(1, format!("No such manifest: {}", list.familiar())));
+                bail!("No such manifest: {}", list.familiar())
             }
             entries => entries.with_context(|| format!("cannot read {}", folder.display()))?,
         };
@@ -61,12 +60,11 @@ impl Lists {
     pub(super) fn image(&self, list: &Name<'_>, image: &Name<'_>) -> anyhow::Result<Value> {
         let path = self.folder(list).join(file_name(image));
         if !path.exists() {
-            let text = format!(
+            bail!(
                 "manifest for image {} does not exist in {}",
                 image.familiar(),
                 list.familiar()
             );
-            return Err(fail(1, text));
         }
         read(&path)
     }
@@ -90,7 +88,7 @@ impl Lists {
         let folder = self.folder(list);
         match std::fs::remove_dir_all(&folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                Err(fail(1, format!("No such manifest: {}", list.familiar())))
+                bail!("No such manifest: {}", list.familiar())
             }
             removed => removed.with_context(|| format!("cannot remove {}", folder.display())),
         }

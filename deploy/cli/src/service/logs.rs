@@ -6,6 +6,7 @@ mod merged;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use anyhow::bail;
 use clap::Args;
 use percent_encoding::percent_decode_str;
 
@@ -13,7 +14,6 @@ use crate::attach::copy_output;
 use crate::client::stream::{Channel, Demultiplexer, Source};
 use crate::client::{escape, unless_missing};
 use crate::context::Context;
-use crate::exit::fail;
 use crate::human::listed_id;
 use crate::parse::time;
 use crate::tasks::Names;
@@ -72,13 +72,13 @@ impl LogsArgs {
             ),
             None => match unless_missing(context.task(&self.target).await)? {
                 Some(task) => ("tasks", task.id, task.spec),
-                None => return Err(fail(1, format!("no such task or service: {}", self.target))),
+                None => bail!("no such task or service: {}", self.target),
             },
         };
 
         let tty = spec.container_spec.is_some_and(|container| container.tty);
         if tty && !self.flags.raw {
-            return Err(fail(1, "tty service logs only supported with --raw"));
+            bail!("tty service logs only supported with --raw");
         }
 
         let flags = &self.flags;
@@ -135,7 +135,7 @@ impl LogFlags {
         data: &[u8],
     ) -> anyhow::Result<()> {
         if channel == Channel::SystemError {
-            anyhow::bail!(
+            bail!(
                 "error from daemon in stream: {}",
                 String::from_utf8_lossy(data)
             );

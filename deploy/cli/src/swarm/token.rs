@@ -1,5 +1,6 @@
 //! The command `swarm join-token`: the cluster's two standing tokens, and limited ones.
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::json;
@@ -7,7 +8,6 @@ use shoal_api_types::{LimitedToken, TokenSpec};
 
 use crate::client::escape;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::listing::{Listing, Row, row, with_labels};
 use crate::parse::{duration, pair};
 use crate::{each, human, output};
@@ -123,7 +123,7 @@ impl JoinTokenArgs {
         let flag = match role {
             "manager" => "rotateManagerToken",
             "worker" => "rotateWorkerToken",
-            _ => return Err(fail(1, format!("unknown role {role} (worker or manager)"))),
+            _ => bail!("unknown role {role} (worker or manager)"),
         };
         if self.rotate {
             let swarm = context.swarm().await?;

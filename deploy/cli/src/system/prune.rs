@@ -1,11 +1,11 @@
 //! The `system prune` command.
 
+use anyhow::bail;
 use clap::Args;
 
 use crate::client::Filters;
 use crate::container::lifecycle::prune_kind;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::look::Look as _;
 use crate::{confirm_text, human, output};
 
@@ -32,10 +32,7 @@ impl PruneArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let filters = Filters::parse(&context.logins.prune_filters(&self.filter)?)?;
         if self.volumes && filters.has("until") {
-            return Err(fail(
-                1,
-                "ERROR: The \"until\" filter is not supported with \"--volumes\"",
-            ));
+            bail!("ERROR: The \"until\" filter is not supported with \"--volumes\"");
         }
 
         if !self.force && !confirm_text(&self.warning())? {

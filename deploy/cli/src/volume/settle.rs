@@ -1,12 +1,12 @@
 //! The commands `volume use`, `volume promote` and `volume forget`, with which a user decides about data.
 
+use anyhow::bail;
 use clap::Args;
 use shoal_api_types::{ClusterVolume, Promotion};
 
 use super::cluster::{explained, path, sized};
 use crate::backup::to_the_second;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::{confirm, human, output};
 
 /// Choose the node whose volume of a name has the right data
@@ -75,7 +75,7 @@ impl PromoteArgs {
         if self.force {
             output::note(&loss);
         } else if !confirm(&loss)? {
-            return Err(fail(1, "nothing was promoted: answer y, or add --force"));
+            bail!("nothing was promoted: answer y, or add --force");
         }
 
         let request = context
@@ -111,7 +111,7 @@ impl ForgetArgs {
         let request = context.client.get(&path).query_some("node", self.node);
         let volume: ClusterVolume = explained(context, request.decode().await).await?;
         if !self.force && !confirm(&loss(&volume))? {
-            return Err(fail(1, "nothing was forgotten: answer y, or add --force"));
+            bail!("nothing was forgotten: answer y, or add --force");
         }
 
         let request = context.client.post(path + "/forget");

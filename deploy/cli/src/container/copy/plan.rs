@@ -3,9 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 
-use crate::exit::fail;
 use crate::parse::mount::normal;
 
 /// File or directory to copy.
@@ -126,10 +125,7 @@ pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
                 .as_ref()
                 .is_some_and(|found| !found.is_dir() && !found.is_file())
             {
-                let message = format!(
-                    "invalid output path: \"{path}\" must be a directory or a regular file"
-                );
-                return Err(fail(1, message));
+                bail!("invalid output path: \"{path}\" must be a directory or a regular file");
             }
             return Ok(Destination {
                 path: real.display().to_string(),
@@ -145,14 +141,14 @@ pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
             real = parent.join(name);
         }
     }
-    Err(fail(1, format!("too many symlinks in {path}")))
+    bail!("too many symlinks in {path}")
 }
 
 fn missing(path: &str, error: &std::io::Error) -> anyhow::Error {
     match error.kind() {
-        std::io::ErrorKind::NotFound => fail(1, format!("lstat {path}: no such file or directory")),
-        std::io::ErrorKind::NotADirectory => fail(1, format!("lstat {path}: not a directory")),
-        _ => fail(1, format!("lstat {path}: {error}")),
+        std::io::ErrorKind::NotFound => anyhow!("lstat {path}: no such file or directory"),
+        std::io::ErrorKind::NotADirectory => anyhow!("lstat {path}: not a directory"),
+        _ => anyhow!("lstat {path}: {error}"),
     }
 }
 
@@ -170,11 +166,11 @@ pub(super) fn plan(source: &CopySource, destination: &Destination) -> anyhow::Re
     }
 
     if destination.exists && source.is_directory {
-        return Err(fail(1, "cannot copy directory"));
+        bail!("cannot copy directory");
     }
 
     if !destination.exists && !source.is_directory && asserts_directory {
-        return Err(fail(1, "no such directory"));
+        bail!("no such directory");
     }
 
     Ok(Plan {
