@@ -63,6 +63,14 @@ pub(crate) fn inspected(format: Option<&str>, objects: &[Value]) -> anyhow::Resu
     }
 }
 
+/// Prints one object as JSON if `format` is `json`, and otherwise through that template.
+pub(crate) fn formatted(format: &str, object: &Value) -> anyhow::Result<()> {
+    if format == "json" {
+        return exact_line(object.to_string());
+    }
+    inspected(Some(format), std::slice::from_ref(object))
+}
+
 /// Formats JSON with an indentation of four spaces, as docker does.
 pub(crate) fn indented(value: &(impl serde::Serialize + ?Sized)) -> anyhow::Result<String> {
     let mut bytes = Vec::new();

@@ -86,13 +86,7 @@ impl VersionArgs {
             .map(|error| fail(1, format!("{error:#}")));
         let both = json!({"Client": client, "Server": server.unwrap_or(Value::Null)});
         match self.format.as_deref().filter(|format| !format.is_empty()) {
-            Some("json") => output::exact_line(both.to_string())?,
-            Some(format) => {
-                let text = UserTemplate::parse(format)
-                    .and_then(|template| template.render(&both))
-                    .map_err(anyhow::Error::msg)?;
-                output::exact_line(text)?;
-            }
+            Some(format) => output::formatted(format, &both)?,
             None => output::text(version_text(&both))?,
         }
 

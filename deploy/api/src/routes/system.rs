@@ -152,15 +152,8 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
 
 async fn discovered_devices(context: &Context) -> Value {
     let devices = context.engine.devices().await;
-    let shown: Vec<Value> = devices
-        .iter()
-        .map(|name| json!({ "Source": "cdi", "ID": name }))
-        .collect();
-    if shown.is_empty() {
-        Value::Null
-    } else {
-        Value::Array(shown)
-    }
+    let shown = |name| json!({ "Source": "cdi", "ID": name });
+    list_or_null(devices.iter().map(shown).collect())
 }
 
 fn registry_config(facts: &DaemonFacts) -> Value {
@@ -190,11 +183,7 @@ fn generic_resources(context: &Context) -> Value {
         &options.generic_resources,
         Some(&options.named_resources),
     );
-    if all.is_empty() {
-        Value::Null
-    } else {
-        json!(all)
-    }
+    list_or_null(all.iter().map(|one| json!(one)).collect())
 }
 
 fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
@@ -213,11 +202,12 @@ fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
         .chain(of_engine)
         .chain(has_strays.then(|| json!(format!("WARNING: {STRAY_TASKS}"))))
         .collect();
-    if all.is_empty() {
-        Value::Null
-    } else {
-        Value::Array(all)
-    }
+    list_or_null(all)
+}
+
+/// Go writes `null` for an empty list.
+fn list_or_null(items: Vec<Value>) -> Value {
+    json!((!items.is_empty()).then_some(items))
 }
 
 pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {

@@ -2,7 +2,6 @@
 //! update and prune.
 
 use clap::Args;
-
 use serde_json::{Value, json};
 use shoal_proto::bandwidth::Bandwidth;
 

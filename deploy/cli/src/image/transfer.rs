@@ -1,20 +1,16 @@
 //! Commands that move images as tar archives: load, save and import.
 
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
 use clap::Args;
-use futures::Stream;
 
 use super::platform::PlatformOption;
 use super::progress::{self, To};
 use crate::archive_file::{Keep, save_to};
+use crate::container::copy::pack::Chunks;
 use crate::context::Context;
 use crate::terminal;
-
-pub(crate) type Chunks = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
 
 /// Streams the content of a file, or standard input if `file` is `None`.
 pub(crate) async fn content(file: Option<&Path>) -> anyhow::Result<Chunks> {

@@ -10,7 +10,6 @@ use crate::human::{binary_size, printable, printable_json};
 use crate::look::{Look as _, set};
 use crate::output;
 use crate::parse::duration;
-use crate::user_template::UserTemplate;
 
 /// Display system-wide information
 #[derive(Debug, Args)]
@@ -33,14 +32,7 @@ impl InfoArgs {
                     "ClientInfo",
                     json!({"Version": env!("CARGO_PKG_VERSION"), "Host": host}),
                 );
-                if format == "json" {
-                    return output::exact_line(info.to_string());
-                }
-                output::exact_line(
-                    UserTemplate::parse(format)
-                        .and_then(|template| template.render(&info))
-                        .map_err(anyhow::Error::msg)?,
-                )
+                output::formatted(format, &info)
             }
             None => {
                 output::text(text(&printable_json(&info, printable), &host))?;
