@@ -10,6 +10,7 @@ pub(crate) mod stream;
 
 use std::sync::Arc;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -49,6 +50,14 @@ pub(crate) fn status_of(error: &anyhow::Error) -> Option<u16> {
 /// Returns whether the API answered that the object does not exist.
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     status_of(error) == Some(404)
+}
+
+/// Returns `None` if the API answered that the object does not exist.
+pub(crate) fn unless_missing<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match answer {
+        Err(error) if is_not_found(&error) => Ok(None),
+        answer => answer.map(Some),
+    }
 }
 
 /// Client of one daemon, or of the managers of one cluster.
@@ -178,16 +187,12 @@ fn lower<'a>(left: &'a str, right: &'a str) -> &'a str {
 
 /// Escapes a text for use as one segment of a URL's path or one value of its query.
 pub(crate) fn escape(text: &str) -> String {
-    use std::fmt::Write as _;
-    text.bytes().fold(String::new(), |mut escaped, byte| {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                escaped.push(char::from(byte))
-            }
-            _ => drop(write!(escaped, "%{byte:02X}")),
-        }
-        escaped
-    })
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

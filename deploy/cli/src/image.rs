@@ -15,6 +15,7 @@ pub(crate) mod transfer;
 mod tree;
 mod verify;
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -22,7 +23,9 @@ use serde_json::Value;
 use super::client::escape;
 use super::container::lifecycle::PruneAllArgs;
 use super::context::Context;
-use super::exit::{Failures, fail};
+use super::each;
+use super::exit::Failures;
+use super::flags::Switch as _;
 use super::human;
 use super::image_build::BuildArgs;
 use super::listing::{Listing, Row, row};
@@ -93,9 +96,7 @@ impl ImageArgs {
                     false => ("This will remove all dangling images.", "true"),
                 };
                 let more = Some(("dangling", dangling));
-                args.rest
-                    .run_with(context, "images", warning, "ImagesDeleted", more)
-                    .await
+                args.rest.run(context, "images", warning, more).await
             }
             ImageCommand::Pull(args) => args.run(context).await,
             ImageCommand::Push(args) => args.run(context).await,
@@ -134,18 +135,11 @@ struct InspectArgs {
 impl InspectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let platform = self.platform.document(&context.client, 49).await?;
-        let mut failures = Failures::default();
-        let mut images = Vec::new();
-        for name in &self.images {
+        each::inspect(self.format.as_deref(), &self.images, &|name| {
             let request = context.client.get(format!("/images/{}/json", path(name)));
-            let image = request
-                .query_some("platform", platform.as_ref())
-                .json()
-                .await;
-            images.extend(failures.keep(image));
-        }
-        output::inspected(self.format.as_deref(), &images)?;
-        failures.finish()
+            request.query_some("platform", platform.as_ref())
+        })
+        .await
     }
 }
 
@@ -238,7 +232,7 @@ impl TagArgs {
         let (repository, tag) = split_name(&self.target);
         let has_two_tags = !split_name(repository).1.is_empty();
         if has_two_tags || repository.len() < self.target.len() && tag.is_empty() {
-            return Err(fail(1, "invalid reference format"));
+            bail!("invalid reference format");
         }
         context
             .client
@@ -259,16 +253,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long)]
     format: Option<String>,
     /// Print sizes and dates in human-readable format
-    #[arg(
-        short = 'H',
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(short = 'H', long, on_by_default())]
     human: bool,
     /// Don't truncate output
     #[arg(long)]
@@ -304,15 +289,9 @@ impl HistoryArgs {
             .query_some("platform", platform)
             .json()
             .await?;
-        HISTORY.print(
-            self.format.as_deref(),
-            self.quiet,
-            history
-                .items("")
-                .iter()
-                .map(|entry| self.row(entry, context.now()))
-                .collect(),
-        )
+        let entries = history.items("").iter();
+        let rows = entries.map(|entry| self.row(entry, context.now()));
+        HISTORY.print(self.format.as_deref(), self.quiet, rows.collect())
     }
 
     fn row(&self, entry: &Value, now: Timestamp) -> Row {
@@ -320,15 +299,7 @@ impl HistoryArgs {
         let created = entry.number("Created");
         let id = entry.text("Id");
         row([
-            (
-                "ID",
-                if self.no_trunc {
-                    id
-                } else {
-                    human::short_id(id)
-                }
-                .to_owned(),
-            ),
+            ("ID", human::listed_id(id, self.no_trunc)),
             (
                 "CreatedSince",
                 if self.human {
@@ -338,14 +309,7 @@ impl HistoryArgs {
                 },
             ),
             ("CreatedAt", human::local_time(created)),
-            (
-                "CreatedBy",
-                if self.no_trunc {
-                    by
-                } else {
-                    human::ellipsis(&by, 45)
-                },
-            ),
+            ("CreatedBy", human::listed_text(&by, 45, self.no_trunc)),
             (
                 "Size",
                 if self.human {

@@ -1,19 +1,22 @@
 //! The `network` command.
 
+use std::net::IpAddr;
+
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
+use ipnet::IpNet;
 use serde_json::json;
 use shoal_api_types::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamPool, NetworkConnect, NetworkCreate,
     NetworkCreateResponse, NetworkDisconnect, NetworkReference, NetworkSummary,
-    NetworksPruneReport,
 };
 
 use super::client::{Filters, escape};
-use super::container::lifecycle::{self, PruneArgs};
+use super::container::lifecycle::PruneArgs;
 use super::context::Context;
-use super::exit::Failures;
-use super::human::short_id;
+use super::each;
+use super::flags::Switch as _;
+use super::human::listed_id;
 use super::listing::{Listing, Row, row, with_labels};
 use super::output;
 use super::parse::pair;
@@ -68,7 +71,11 @@ impl NetworkArgs {
             NetworkCommand::Disconnect(args) => args.run(context).await,
             NetworkCommand::Inspect(args) => args.run(context).await,
             NetworkCommand::Ls(args) => args.run(context).await,
-            NetworkCommand::Prune(args) => prune(context, &args).await,
+            NetworkCommand::Prune(args) => {
+                let warning =
+                    "This will remove all custom networks not used by at least one container.";
+                args.run(context, "networks", warning, None).await
+            }
             NetworkCommand::Rm(args) => args.run(context).await,
             NetworkCommand::Update(args) => args.run(context).await,
         }
@@ -150,22 +157,10 @@ struct CreateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     ipam_opt: Vec<String>,
     /// Enable or disable IPv4 address assignment
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     ipv4: Option<bool>,
     /// Enable or disable IPv6 address assignment
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, true_or_false())]
     ipv6: Option<bool>,
     /// Set metadata on a network
     #[arg(long, value_name = "KEY=VALUE")]
@@ -222,10 +217,11 @@ impl CreateArgs {
             bail!("every ip-range, gateway or aux-address must have a corresponding subnet");
         }
 
-        let mut pools: Vec<(Subnet, IpamPool)> = Vec::new();
+        let mut pools: Vec<(IpNet, IpamPool)> = Vec::new();
         for subnet in &self.subnet {
-            let parsed = Subnet::parse(subnet)?;
-            if pools.iter().any(|(other, _)| other.overlaps(&parsed)) {
+            let parsed = parse_subnet(subnet)?;
+            let overlaps = |other: &IpNet| other.contains(&parsed) || parsed.contains(other);
+            if pools.iter().any(|(other, _)| overlaps(other)) {
                 bail!("multiple overlapping subnet configuration is not supported");
             }
             let pool = IpamPool {
@@ -260,12 +256,12 @@ impl CreateArgs {
 
 /// Returns the pool whose subnet contains `address`. The error names the flag's `kind` and `text`.
 fn pool_of<'a>(
-    pools: &'a mut [(Subnet, IpamPool)],
+    pools: &'a mut [(IpNet, IpamPool)],
     kind: &str,
     text: &str,
     address: &str,
 ) -> anyhow::Result<&'a mut IpamPool> {
-    let address = Subnet::parse(address)?;
+    let address = parse_subnet(address)?;
     pools
         .iter_mut()
         .find_map(|(subnet, pool)| subnet.contains(&address).then_some(pool))
@@ -280,55 +276,17 @@ fn set_once(field: &mut String, kind: &str, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// First and last address of a subnet as numbers, so that the same code compares IPv4 and IPv6
-/// subnets.
-struct Subnet {
-    v6: bool,
-    first: u128,
-    last: u128,
-}
-
-impl Subnet {
-    fn parse(text: &str) -> anyhow::Result<Self> {
-        let (address, length) = text
-            .split_once('/')
-            .map_or((text, None), |(address, length)| (address, Some(length)));
-        let invalid = || format!("invalid CIDR address: {text}");
-        let (v6, number) = match address.parse().with_context(invalid)? {
-            std::net::IpAddr::V4(address) => (false, u128::from(address.to_bits())),
-            std::net::IpAddr::V6(address) => (true, address.to_bits()),
-        };
-
-        let width: u32 = if v6 { 128 } else { 32 };
-        let length: u32 = length
-            .map(str::parse)
-            .transpose()
-            .with_context(invalid)?
-            .unwrap_or(width);
-        if length > width {
-            bail!(invalid());
-        }
-
-        let hosts = if width - length == 128 {
-            u128::MAX
-        } else {
-            (1_u128 << (width - length)) - 1
-        };
-
-        Ok(Self {
-            v6,
-            first: number & !hosts,
-            last: number | hosts,
-        })
-    }
-
-    fn contains(&self, other: &Self) -> bool {
-        self.v6 == other.v6 && self.first <= other.first && other.last <= self.last
-    }
-
-    fn overlaps(&self, other: &Self) -> bool {
-        self.v6 == other.v6 && self.first <= other.last && other.first <= self.last
-    }
+/// Parses a subnet. An address without a length stands for itself.
+fn parse_subnet(text: &str) -> anyhow::Result<IpNet> {
+    let invalid = || format!("invalid CIDR address: {text}");
+    let parse = |address: &str| address.parse::<IpAddr>().with_context(invalid);
+    let Some((address, length)) = text.split_once('/') else {
+        return Ok(parse(text)?.into());
+    };
+    let address = parse(address)?;
+    let length: u32 = length.parse().with_context(invalid)?;
+    let subnet = u8::try_from(length).map(|length| IpNet::new(address, length));
+    subnet.ok().and_then(Result::ok).with_context(invalid)
 }
 
 /// Connect a container to a network
@@ -441,17 +399,11 @@ struct InspectArgs {
 
 impl InspectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = Failures::default();
-        let mut networks = Vec::new();
-        for name in &self.networks {
-            let request = context
-                .client
-                .get(format!("/networks/{}", escape(name)))
-                .query_if("verbose", self.verbose);
-            networks.extend(failures.keep(request.json().await));
-        }
-        output::inspected(self.format.as_deref(), &networks)?;
-        failures.finish()
+        each::inspect(self.format.as_deref(), &self.networks, &|name| {
+            let request = context.client.get(format!("/networks/{}", escape(name)));
+            request.query_if("verbose", self.verbose)
+        })
+        .await
     }
 }
 
@@ -484,21 +436,16 @@ impl ListArgs {
             .await?;
         networks.sort_by_cached_key(|one| (crate::order::natural(&one.name), one.id.clone()));
 
-        LISTING.print(
-            self.format.as_deref(),
-            self.quiet,
-            networks
-                .iter()
-                .map(|network| network_row(network, self.no_trunc))
-                .collect(),
-        )
+        let row = |network| network_row(network, self.no_trunc);
+        let rows = networks.iter().map(row).collect();
+        LISTING.print(self.format.as_deref(), self.quiet, rows)
     }
 }
 
 fn network_row(network: &NetworkSummary, no_trunc: bool) -> Row {
     let id = network.id.as_str();
     let row = row([
-        ("ID", if no_trunc { id } else { short_id(id) }.to_owned()),
+        ("ID", listed_id(id, no_trunc)),
         ("Name", network.name.clone()),
         ("Driver", network.driver.clone()),
         ("Scope", network.scope.clone()),
@@ -508,19 +455,6 @@ fn network_row(network: &NetworkSummary, no_trunc: bool) -> Row {
         ("CreatedAt", network.created.clone()),
     ]);
     with_labels(row, &json!(network.labels))
-}
-
-async fn prune(context: &Context, args: &PruneArgs) -> anyhow::Result<()> {
-    let filters = Filters::parse(&context.logins.prune_filters(&args.filter)?)?;
-    let warning = "This will remove all custom networks not used by at least one container.";
-    if !args.force && !super::confirm(warning)? {
-        return Ok(());
-    }
-
-    let request = context.client.post("/networks/prune").filters(&filters);
-    let report: NetworksPruneReport = request.decode().await?;
-    let names = report.networks_deleted.unwrap_or_default();
-    output::text(lifecycle::deleted_list("networks", &names))
 }
 
 /// Remove one or more networks
@@ -539,7 +473,7 @@ struct RmArgs {
 impl RmArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let force = self.force;
-        lifecycle::each_found(&self.networks, |name| async move {
+        each::found(&self.networks, |name| async move {
             match context
                 .client
                 .delete(format!("/networks/{}", escape(&name)))

@@ -86,13 +86,7 @@ impl VersionArgs {
             .map(|error| fail(1, format!("{error:#}")));
         let both = json!({"Client": client, "Server": server.unwrap_or(Value::Null)});
         match self.format.as_deref().filter(|format| !format.is_empty()) {
-            Some("json") => output::exact_line(both.to_string())?,
-            Some(format) => {
-                let text = UserTemplate::parse(format)
-                    .and_then(|template| template.render(&both))
-                    .map_err(anyhow::Error::msg)?;
-                output::exact_line(text)?;
-            }
+            Some(format) => output::formatted(format, &both)?,
             None => output::text(version_text(&both))?,
         }
 
@@ -183,13 +177,7 @@ pub(crate) struct EventsArgs {
 
 impl EventsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let instant = |text: &Option<String>| {
-            text.as_deref()
-                .filter(|text| !text.is_empty())
-                .map(|text| time::instant(text, context.now()))
-                .transpose()
-                .map_err(anyhow::Error::msg)
-        };
+        let instant = |flag: &Option<String>| time::of_flag(flag.as_deref(), context.now());
 
         let request = context
             .client

@@ -2,7 +2,6 @@
 //! update and prune.
 
 use clap::Args;
-use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::{Value, json};
 use shoal_proto::bandwidth::Bandwidth;
 
@@ -11,38 +10,7 @@ use crate::context::Context;
 use crate::exit::Failures;
 use crate::look::{Look as _, set, set_some};
 use crate::parse::size;
-use crate::{human, look, output};
-
-/// Runs an action for each name, prints the names for which it succeeded, and reports all failures
-/// at the end.
-pub(crate) async fn each<F: Future<Output = anyhow::Result<()>>>(
-    names: &[String],
-    action: impl Fn(String) -> F,
-) -> anyhow::Result<()> {
-    each_found(names, |name| action(name).map_ok(|()| true)).await
-}
-
-/// Like [`each`], but prints only the names for which the action returns true.
-pub(crate) async fn each_found<F: Future<Output = anyhow::Result<bool>>>(
-    names: &[String],
-    action: impl Fn(String) -> F,
-) -> anyhow::Result<()> {
-    // As in docker, up to 50 actions run at the same time, and results are printed in the order of
-    // the names.
-    let mut results = futures::stream::iter(names.iter().map(|name| {
-        let run = action(name.clone());
-        async move { (name, run.await) }
-    }))
-    .buffered(50);
-    let mut failures = Failures::default();
-    while let Some((name, result)) = results.next().await {
-        if failures.keep(result) == Some(true) {
-            output::line(name)?;
-        }
-    }
-
-    failures.finish()
-}
+use crate::{each, human, look, output};
 
 fn path(name: &str, action: &str) -> String {
     format!("/containers/{}/{action}", escape(name))
@@ -72,16 +40,11 @@ pub(crate) struct StopArgs {
 
 impl StopArgs {
     pub(crate) async fn run(self, context: &Context, action: &str) -> anyhow::Result<()> {
-        let signal = self.signal.as_deref();
-        let time = self.timeout;
-        each(&self.containers, |name| async move {
-            context
-                .client
-                .post(path(&name, action))
-                .query_some("t", time)
-                .query_some("signal", signal)
-                .done()
-                .await
+        each::at_once(&self.containers, &|name| {
+            let request = context.client.post(path(name, action));
+            request
+                .query_some("t", self.timeout)
+                .query_some("signal", self.signal.as_deref())
         })
         .await
     }
@@ -102,14 +65,9 @@ pub(crate) struct KillArgs {
 
 impl KillArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let signal = self.signal.as_deref();
-        each(&self.containers, |name| async move {
-            context
-                .client
-                .post(path(&name, "kill"))
-                .query_some("signal", signal)
-                .done()
-                .await
+        each::at_once(&self.containers, &|name| {
+            let request = context.client.post(path(name, "kill"));
+            request.query_some("signal", self.signal.as_deref())
         })
         .await
     }
@@ -128,10 +86,8 @@ pub(crate) struct NamesArgs {
 impl NamesArgs {
     /// Sends the request `action`, such as `pause`, for each container.
     pub(crate) async fn run(self, context: &Context, action: &str) -> anyhow::Result<()> {
-        each(&self.containers, |name| async move {
-            context.client.post(path(&name, action)).done().await
-        })
-        .await
+        let request = |name: &str| context.client.post(path(name, action));
+        each::at_once(&self.containers, &request).await
     }
 
     pub(crate) async fn wait(self, context: &Context) -> anyhow::Result<()> {
@@ -197,7 +153,7 @@ impl RmArgs {
         let force = self.force;
         let volumes = self.volumes;
         let link = self.link;
-        each_found(&self.containers, |name| async move {
+        each::found(&self.containers, |name| async move {
             let request = context
                 .client
                 .delete(format!("/containers/{}", escape(name.trim_matches('/'))));
@@ -282,7 +238,7 @@ impl UpdateArgs {
         }
 
         let body = &body;
-        each(&self.containers, |name| async move {
+        each::found(&self.containers, |name| async move {
             let answer = context
                 .client
                 .post(path(&name, "update"))
@@ -290,7 +246,7 @@ impl UpdateArgs {
                 .json()
                 .await?;
             look::warn(&answer);
-            Ok(())
+            Ok(true)
         })
         .await
     }
@@ -334,31 +290,20 @@ impl UpdateArgs {
 pub(crate) struct PruneArgs {
     /// Do not prompt for confirmation
     #[arg(short, long)]
-    pub(crate) force: bool,
+    force: bool,
     /// Provide filter values (e.g., until=24h)
     #[arg(long, value_name = "NAME=VALUE")]
-    pub(crate) filter: Vec<String>,
+    filter: Vec<String>,
 }
 
 impl PruneArgs {
-    /// Asks for confirmation, then removes all unused objects of a kind, such as `networks`.
+    /// Asks for confirmation, then removes all unused objects of a kind, such as `networks`. `more`
+    /// is a further filter for the API.
     pub(crate) async fn run(
         self,
         context: &Context,
         kind: &str,
         warning: &str,
-        deleted: &str,
-    ) -> anyhow::Result<()> {
-        self.run_with(context, kind, warning, deleted, None).await
-    }
-
-    /// Like [`run`](Self::run), with one more filter for the API.
-    pub(crate) async fn run_with(
-        self,
-        context: &Context,
-        kind: &str,
-        warning: &str,
-        deleted: &str,
         more: Option<(&str, &str)>,
     ) -> anyhow::Result<()> {
         let mut filters = Filters::parse(&context.logins.prune_filters(&self.filter)?)?;
@@ -370,7 +315,7 @@ impl PruneArgs {
             return Ok(());
         }
 
-        let pruned = prune_kind(context, kind, deleted, &filters).await?;
+        let pruned = prune_kind(context, kind, &filters).await?;
         output::text(pruned.text)?;
         match pruned.reclaimed {
             Some(bytes) => output::line(format!(
@@ -402,12 +347,10 @@ pub(crate) struct Pruned {
     pub(crate) reclaimed: Option<i64>,
 }
 
-/// Removes all unused objects of a kind. `deleted` is the field of the response that lists the
-/// removed objects.
+/// Removes all unused objects of a kind.
 pub(crate) async fn prune_kind(
     context: &Context,
     kind: &str,
-    deleted: &str,
     filters: &Filters,
 ) -> anyhow::Result<Pruned> {
     let answer = context
@@ -421,18 +364,17 @@ pub(crate) async fn prune_kind(
         name => format!("untagged: {name}"),
     };
 
+    let title = crate::tasks::capitalized(kind);
     let names: Vec<String> = answer
-        .items(deleted)
+        .items(&format!("{title}Deleted"))
         .iter()
         .map(|item| item.as_str().map_or_else(|| image(item), str::to_owned))
         .collect();
-    let mut text = deleted_list(kind, &names);
-    let spared = Vec::from_iter(
-        answer
-            .items("VolumesSpared")
-            .iter()
-            .filter_map(Value::as_str),
-    );
+    let mut text = String::new();
+    if !names.is_empty() {
+        text = format!("Deleted {title}:\n{}\n\n", names.join("\n"));
+    }
+    let spared = answer.texts("VolumesSpared");
     if !spared.is_empty() {
         text += &format!(
             "Spared Volumes, which the cluster needs:\n{}\n\n",
@@ -445,16 +387,4 @@ pub(crate) async fn prune_kind(
         .is_some()
         .then(|| answer.number("SpaceReclaimed"));
     Ok(Pruned { text, reclaimed })
-}
-
-/// Lists the removed objects of a kind in docker's format.
-pub(crate) fn deleted_list(kind: &str, names: &[String]) -> String {
-    match names.is_empty() {
-        true => String::new(),
-        false => format!("Deleted {}:\n{}\n\n", capital(kind), names.join("\n")),
-    }
-}
-
-fn capital(kind: &str) -> String {
-    crate::tasks::capitalized(kind)
 }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use clap::Args;
 use serde_json::Value;
 
@@ -14,9 +15,10 @@ use crate::client::stream::Hijacked;
 use crate::client::{escape, status_of};
 use crate::context::Context;
 use crate::exit::{fail, is_silent, silent};
+use crate::flags::Switch as _;
 use crate::look::{Look as _, set};
 use crate::parse::optional::given;
-use crate::{look, output, terminal};
+use crate::{each, look, output, terminal};
 
 /// Create and run a new container from an image
 #[derive(Debug, Args)]
@@ -35,15 +37,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "KEYS")]
     detach_keys: Option<String>,
     /// Proxy received signals to the process
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, on_by_default())]
     sig_proxy: bool,
     #[command(flatten)]
     options: ContainerOptions,
@@ -183,7 +177,7 @@ fn write_id_file(path: &Path, id: &str) -> anyhow::Result<()> {
     let mut file = create_id_file(path)?;
     file.write_all(id.as_bytes()).map_err(|error| {
         let _ = std::fs::remove_file(path);
-        anyhow::anyhow!(
+        anyhow!(
             "cannot write the container ID file {}: {error}",
             path.display()
         )
@@ -193,11 +187,11 @@ fn write_id_file(path: &Path, id: &str) -> anyhow::Result<()> {
 /// Creates the file for `--cidfile`.
 fn create_id_file(path: &Path) -> anyhow::Result<File> {
     File::create_new(path).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => anyhow::anyhow!(
+        ErrorKind::AlreadyExists => anyhow!(
             "container ID file found, make sure the other container isn't running or delete {}",
             path.display()
         ),
-        _ => anyhow::anyhow!(
+        _ => anyhow!(
             "cannot create the container ID file {}: {error}",
             path.display()
         ),
@@ -269,7 +263,7 @@ impl Launch {
         id: &str,
         proxy: Option<SignalProxy>,
     ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
-        let hijacked = attach_to(context, id, self.attached, self.keys.as_deref(), false)
+        let hijacked = attach_to(context, id, self.attached, self.keys.as_deref())
             .await
             .map_err(|error| before_start(error, 125))?;
         let condition = if self.removes { "removed" } else { "next-exit" };
@@ -314,13 +308,11 @@ pub(crate) async fn attach_to(
     id: &str,
     attached: Attached,
     detach_keys: Option<&str>,
-    logs: bool,
 ) -> anyhow::Result<Hijacked> {
     let request = context
         .client
         .post(format!("/containers/{}/attach", escape(id)))
-        .query_if("stream", true)
-        .query_if("logs", logs);
+        .query_if("stream", true);
     let request = request
         .query_if("stdin", attached.stdin)
         .query_if("stdout", attached.stdout)
@@ -395,10 +387,7 @@ pub(super) async fn foreground(
     let code = tokio::select! {
         code = main => code?,
         () = size => 0,
-        () = signals => {
-            let message = "got 3 SIGTERM/SIGINTs, forcefully exiting; the container keeps running";
-            return Err(fail(1, message));
-        }
+        () = signals => bail!("got 3 SIGTERM/SIGINTs, forcefully exiting; the container keeps running"),
     };
 
     if code == 0 { Ok(()) } else { Err(silent(code)) }
@@ -420,15 +409,7 @@ pub(crate) struct AttachArgs {
     #[arg(long)]
     no_stdin: bool,
     /// Proxy all received signals to the process
-    #[arg(
-        long,
-        num_args = 0..=1,
-        require_equals = true,
-        action = clap::ArgAction::Set,
-        default_missing_value = "true",
-        default_value = "true",
-        value_name = "BOOL"
-    )]
+    #[arg(long, on_by_default())]
     sig_proxy: bool,
     /// Container name or ID
     container: String,
@@ -438,23 +419,17 @@ impl AttachArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let container = super::inspect(context, &self.container).await?;
         if !container.truth("State.Running") {
-            return Err(fail(
-                1,
-                "You cannot attach to a stopped container, start it first",
-            ));
+            bail!("You cannot attach to a stopped container, start it first");
         }
 
         if container.truth("State.Paused") {
-            return Err(fail(
-                1,
-                "You cannot attach to a paused container, unpause it first",
-            ));
+            bail!("You cannot attach to a paused container, unpause it first");
         }
 
         let tty = container.truth("Config.Tty");
         let stdin = !self.no_stdin && container.truth("Config.OpenStdin");
         if tty && stdin && !terminal::stdin_is_terminal() {
-            return Err(fail(1, "the input device is not a TTY"));
+            bail!("the input device is not a TTY");
         }
 
         let keys = context.logins.detach_keys(self.detach_keys.as_deref());
@@ -470,20 +445,13 @@ impl AttachArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
-        foreground(
-            context,
-            id,
-            hijacked,
-            Streams {
-                stdin,
-                tty,
-                detach_keys,
-            },
-            exit,
-            proxy,
-        )
-        .await
+        let hijacked = attach_to(context, id, attached, keys.as_deref()).await?;
+        let streams = Streams {
+            stdin,
+            tty,
+            detach_keys,
+        };
+        foreground(context, id, hijacked, streams, exit, proxy).await
     }
 }
 
@@ -518,30 +486,23 @@ impl StartArgs {
         if self.checkpoint.is_some()
             && (self.attach || self.interactive || self.containers.len() > 1)
         {
-            return Err(fail(
-                1,
-                "you cannot restore multiple containers at once, nor attach to a restored one",
-            ));
+            bail!("you cannot restore multiple containers at once, nor attach to a restored one");
         }
 
         if self.attach || self.interactive {
             let [name] = self.containers.as_slice() else {
-                return Err(fail(
-                    1,
-                    "you cannot start and attach multiple containers at once",
-                ));
+                bail!("you cannot start and attach multiple containers at once");
             };
             return self.attached(context, name).await;
         }
 
-        let checkpoint = self.checkpoint.as_deref();
-        let folder = self.checkpoint_dir.as_deref();
-        super::lifecycle::each(&self.containers, |name| async move {
+        each::at_once(&self.containers, &|name| {
+            let path = format!("/containers/{}/start", escape(name));
             let start = context
                 .client
-                .post(format!("/containers/{}/start", escape(&name)));
-            let start = start.query_some("checkpoint", checkpoint);
-            start.query_some("checkpoint-dir", folder).done().await
+                .post(path)
+                .query_some("checkpoint", self.checkpoint.as_deref());
+            start.query_some("checkpoint-dir", self.checkpoint_dir.as_deref())
         })
         .await
     }
@@ -560,7 +521,7 @@ impl StartArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
+        let hijacked = attach_to(context, id, attached, keys.as_deref()).await?;
         let condition = if container.truth("HostConfig.AutoRemove") {
             "removed"
         } else {
@@ -574,22 +535,15 @@ impl StartArgs {
             .done()
             .await
             .map_err(|error| match status_of(&error) {
-                Some(_) => fail(1, format!("{error:#}")),
+                Some(_) => anyhow!("{error:#}"),
                 None => error,
             })?;
-        foreground(
-            context,
-            id,
-            hijacked,
-            Streams {
-                stdin,
-                tty,
-                detach_keys,
-            },
-            exit,
-            proxy,
-        )
-        .await
+        let streams = Streams {
+            stdin,
+            tty,
+            detach_keys,
+        };
+        foreground(context, id, hijacked, streams, exit, proxy).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! Commands that show containers: inspect, logs, top and port.
 
+use anyhow::bail;
 use clap::Args;
 use serde_json::Value;
 
@@ -8,10 +9,9 @@ use crate::attach::copy_output;
 use crate::client::escape;
 use crate::client::stream::Source;
 use crate::context::Context;
-use crate::exit::{Failures, fail};
 use crate::look::Look as _;
 use crate::parse::time;
-use crate::{output, table};
+use crate::{each, output, table};
 
 /// Display detailed information on one or more containers
 #[derive(Debug, Args)]
@@ -31,17 +31,11 @@ pub(crate) struct InspectArgs {
 
 impl InspectArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = Failures::default();
-        let mut containers = Vec::new();
-        for name in &self.containers {
-            let request = context
-                .client
-                .get(format!("/containers/{}/json", escape(name)))
-                .query_if("size", self.size);
-            containers.extend(failures.keep(request.json().await));
-        }
-        output::inspected(self.format.as_deref(), &containers)?;
-        failures.finish()
+        each::inspect(self.format.as_deref(), &self.containers, &|name| {
+            let path = format!("/containers/{}/json", escape(name));
+            context.client.get(path).query_if("size", self.size)
+        })
+        .await
     }
 }
 
@@ -77,13 +71,7 @@ pub(crate) struct LogsArgs {
 impl LogsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let container = super::inspect(context, &self.container).await?;
-        let instant = |text: &Option<String>| {
-            text.as_deref()
-                .filter(|text| !text.is_empty())
-                .map(|text| time::instant(text, context.now()))
-                .transpose()
-                .map_err(anyhow::Error::msg)
-        };
+        let instant = |flag: &Option<String>| time::of_flag(flag.as_deref(), context.now());
 
         let request = context
             .client
@@ -190,10 +178,9 @@ impl PortArgs {
         }
 
         match self.port {
-            Some(port) if lines.is_empty() => Err(fail(
-                1,
-                format!("no public port '{port}' published for {}", self.container),
-            )),
+            Some(port) if lines.is_empty() => {
+                bail!("no public port '{port}' published for {}", self.container)
+            }
             _ => Ok(()),
         }
     }

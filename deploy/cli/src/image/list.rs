@@ -1,39 +1,36 @@
 //! The commands `image ls` and `images`.
 
+use anyhow::bail;
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::client::Filters;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::human;
 use crate::listing::{Listing, Row, row};
 use crate::look::Look as _;
 
 use super::tree;
 
-const HEADERS: &[(&str, &str)] = &[
-    ("Repository", "REPOSITORY"),
-    ("Tag", "TAG"),
-    ("Digest", "DIGEST"),
-    ("ID", "IMAGE ID"),
-    ("CreatedSince", "CREATED"),
-    ("CreatedAt", "CREATED AT"),
-    ("Size", "SIZE"),
-    ("Containers", "CONTAINERS"),
-];
-
 const LISTING: Listing = Listing {
-    headers: HEADERS,
+    headers: &[
+        ("Repository", "REPOSITORY"),
+        ("Tag", "TAG"),
+        ("Digest", "DIGEST"),
+        ("ID", "IMAGE ID"),
+        ("CreatedSince", "CREATED"),
+        ("CreatedAt", "CREATED AT"),
+        ("Size", "SIZE"),
+        ("Containers", "CONTAINERS"),
+    ],
     table: "{{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}",
     quiet: "{{.ID}}",
 };
 
 const WITH_DIGESTS: Listing = Listing {
-    headers: HEADERS,
     table: "{{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}",
-    quiet: "{{.ID}}",
+    ..LISTING
 };
 
 /// List images
@@ -107,7 +104,7 @@ impl ListArgs {
             ("--format", self.format.is_some()),
         ];
         match conflicts.into_iter().find(|(_, given)| *given) {
-            Some((flag, _)) => Err(fail(1, format!("{flag} is not supported with --tree"))),
+            Some((flag, _)) => bail!("{flag} is not supported with --tree"),
             None => Ok(()),
         }
     }
@@ -122,10 +119,7 @@ pub(crate) fn image_rows(image: &Value, no_trunc: bool, once: bool, now: Timesta
             ("Repository", repository.to_owned()),
             ("Tag", tag.to_owned()),
             ("Digest", digest.to_owned()),
-            (
-                "ID",
-                if no_trunc { id } else { human::short_id(id) }.to_owned(),
-            ),
+            ("ID", human::listed_id(id, no_trunc)),
             ("CreatedSince", human::ago(image.number("Created"), now)),
             ("CreatedAt", human::local_time(image.number("Created"))),
             ("Size", human::decimal_size3(image.number("Size"))),

@@ -1,21 +1,16 @@
 //! Commands that move images as tar archives: load, save and import.
 
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 
-use anyhow::Context as _;
-use bytes::Bytes;
+use anyhow::{Context as _, bail};
 use clap::Args;
-use futures::Stream;
 
 use super::platform::PlatformOption;
 use super::progress::{self, To};
 use crate::archive_file::{Keep, save_to};
+use crate::container::copy::pack::Chunks;
 use crate::context::Context;
-use crate::exit::fail;
 use crate::terminal;
-
-pub(crate) type Chunks = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
 
 /// Streams the content of a file, or standard input if `file` is `None`.
 pub(crate) async fn content(file: Option<&Path>) -> anyhow::Result<Chunks> {
@@ -64,7 +59,7 @@ impl LoadArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let platform = self.platform.document(&context.client, 48).await?;
         if self.input.is_none() && terminal::stdin_is_terminal() {
-            return Err(fail(1, "requested load from stdin, but stdin is empty"));
+            bail!("requested load from stdin, but stdin is empty");
         }
         let tar = content(self.input.as_deref()).await?;
         let response = context

@@ -6,14 +6,15 @@ mod merged;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use anyhow::bail;
 use clap::Args;
+use percent_encoding::percent_decode_str;
 
 use crate::attach::copy_output;
 use crate::client::stream::{Channel, Demultiplexer, Source};
-use crate::client::{escape, is_not_found};
+use crate::client::{escape, unless_missing};
 use crate::context::Context;
-use crate::exit::fail;
-use crate::human::short_id;
+use crate::human::listed_id;
 use crate::parse::time;
 use crate::tasks::Names;
 
@@ -63,25 +64,21 @@ pub(crate) struct LogFlags {
 
 impl LogsArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (kind, id, spec) = match context.service(&self.target).await {
-            Ok(service) => (
+        let (kind, id, spec) = match unless_missing(context.service(&self.target).await)? {
+            Some(service) => (
                 "services",
                 service.id.clone(),
                 service.spec.task_template.clone(),
             ),
-            Err(error) if is_not_found(&error) => match context.task(&self.target).await {
-                Ok(task) => ("tasks", task.id, task.spec),
-                Err(error) if is_not_found(&error) => {
-                    return Err(fail(1, format!("no such task or service: {}", self.target)));
-                }
-                Err(error) => return Err(error),
+            None => match unless_missing(context.task(&self.target).await)? {
+                Some(task) => ("tasks", task.id, task.spec),
+                None => bail!("no such task or service: {}", self.target),
             },
-            Err(error) => return Err(error),
         };
 
         let tty = spec.container_spec.is_some_and(|container| container.tty);
         if tty && !self.flags.raw {
-            return Err(fail(1, "tty service logs only supported with --raw"));
+            bail!("tty service logs only supported with --raw");
         }
 
         let flags = &self.flags;
@@ -103,13 +100,7 @@ impl LogFlags {
         id: &str,
         timestamps: bool,
     ) -> anyhow::Result<Source> {
-        let since = self
-            .since
-            .as_deref()
-            .filter(|since| !since.is_empty())
-            .map(|since| time::instant(since, context.now()))
-            .transpose()
-            .map_err(anyhow::Error::msg)?;
+        let since = time::of_flag(self.since.as_deref(), context.now())?;
         let request = context.client.get(format!("/{kind}/{}/logs", escape(id)));
         let request = request
             .query_if("stdout", true)
@@ -144,7 +135,7 @@ impl LogFlags {
         data: &[u8],
     ) -> anyhow::Result<()> {
         if channel == Channel::SystemError {
-            anyhow::bail!(
+            bail!(
                 "error from daemon in stream: {}",
                 String::from_utf8_lossy(data)
             );
@@ -176,15 +167,10 @@ impl LogFlags {
             .filter_map(|pair| pair.split_once('='))
             .map(|(key, value)| (unescape(key), unescape(value)))
             .collect();
-        let task = details
-            .get("com.docker.swarm.task.id")
-            .cloned()
-            .unwrap_or_default();
-        let node = details
-            .get("com.docker.swarm.node.id")
-            .cloned()
-            .unwrap_or_default();
-        let prefix = prefixes.of(context, self, &task, &node).await;
+        let detail = |key: &str| details.get(key).map_or("", String::as_str);
+        let task = detail("com.docker.swarm.task.id");
+        let node = detail("com.docker.swarm.node.id");
+        let prefix = prefixes.of(context, self, task, node).await;
         let extra: Vec<String> = details
             .iter()
             .filter(|(key, _)| !key.starts_with("com.docker.swarm."))
@@ -234,10 +220,7 @@ impl Prefixes {
                 Err(_) => task.to_owned(),
             };
             if !args.no_task_ids && name != task {
-                name = format!(
-                    "{name}.{}",
-                    if args.no_trunc { task } else { short_id(task) }
-                );
+                name = format!("{name}.{}", listed_id(task, args.no_trunc));
             }
             let node = self.names.node(node).to_owned();
             let prefix = format!("{name}@{node}");
@@ -252,27 +235,8 @@ impl Prefixes {
 
 /// Decodes the details of a log line, which are escaped as in a URL's query.
 fn unescape(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let code = (*first == b'%').then(|| text_of(tail.get(..2))).flatten();
-        match code {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = tail.get(2..).unwrap_or_default();
-            }
-            None => {
-                bytes.push(if *first == b'+' { b' ' } else { *first });
-                rest = tail;
-            }
-        }
-    }
-
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn text_of(digits: Option<&[u8]>) -> Option<u8> {
-    u8::from_str_radix(std::str::from_utf8(digits?).ok()?, 16).ok()
+    let text = text.replace('+', " ");
+    percent_decode_str(&text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Decides into which directory and under which name a copy is unpacked. The rules are those of
 //! `docker cp`, which follow `cp -a`.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 
-use crate::exit::fail;
+use crate::parse::mount::normal;
 
 /// File or directory to copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,15 +67,7 @@ fn names_current(path: &str) -> bool {
 }
 
 fn clean(path: &Path) -> PathBuf {
-    let mut cleaned = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir => drop(cleaned.pop()),
-            _ => {}
-        }
-    }
-    cleaned
+    normal(&Path::new("/").join(path))
 }
 
 /// Returns the absolute form of a local path. A slash or dot at the end is kept.
@@ -133,10 +125,7 @@ pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
                 .as_ref()
                 .is_some_and(|found| !found.is_dir() && !found.is_file())
             {
-                let message = format!(
-                    "invalid output path: \"{path}\" must be a directory or a regular file"
-                );
-                return Err(fail(1, message));
+                bail!("invalid output path: \"{path}\" must be a directory or a regular file");
             }
             return Ok(Destination {
                 path: real.display().to_string(),
@@ -152,14 +141,14 @@ pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
             real = parent.join(name);
         }
     }
-    Err(fail(1, format!("too many symlinks in {path}")))
+    bail!("too many symlinks in {path}")
 }
 
 fn missing(path: &str, error: &std::io::Error) -> anyhow::Error {
     match error.kind() {
-        std::io::ErrorKind::NotFound => fail(1, format!("lstat {path}: no such file or directory")),
-        std::io::ErrorKind::NotADirectory => fail(1, format!("lstat {path}: not a directory")),
-        _ => fail(1, format!("lstat {path}: {error}")),
+        std::io::ErrorKind::NotFound => anyhow!("lstat {path}: no such file or directory"),
+        std::io::ErrorKind::NotADirectory => anyhow!("lstat {path}: not a directory"),
+        _ => anyhow!("lstat {path}: {error}"),
     }
 }
 
@@ -177,11 +166,11 @@ pub(super) fn plan(source: &CopySource, destination: &Destination) -> anyhow::Re
     }
 
     if destination.exists && source.is_directory {
-        return Err(fail(1, "cannot copy directory"));
+        bail!("cannot copy directory");
     }
 
     if !destination.exists && !source.is_directory && asserts_directory {
-        return Err(fail(1, "no such directory"));
+        bail!("no such directory");
     }
 
     Ok(Plan {
