@@ -7,7 +7,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 /// Smallest MTU in bytes of a link with IPv6 (RFC 8200). Below it, the kernel turns IPv6 off.
@@ -79,6 +79,13 @@ fn size(subnet: Ipv4Net) -> u128 {
 pub fn longest_ipv6_prefix(ipv4: impl IntoIterator<Item = Ipv4Net>) -> u8 {
     let total: u128 = ipv4.into_iter().map(size).sum();
     128 - total.next_power_of_two().ilog2() as u8
+}
+
+/// Returns whether two subnets have an address in common.
+pub fn overlap(one: &(impl Into<IpNet> + Copy), other: &(impl Into<IpNet> + Copy)) -> bool {
+    let one: IpNet = (*one).into();
+    let other: IpNet = (*other).into();
+    one.contains(&other.network()) || other.contains(&one.network())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use shoal_engine_sys::netlink::link::Mac;
 use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::subnets::Subnets;
+use shoal_proto::subnets::{Subnets, overlap};
 
 use shoal_model::options::AddressPool;
 
@@ -79,13 +79,6 @@ pub(super) fn v4_net(net: IpNet) -> Option<Ipv4Net> {
         IpNet::V4(net) => Some(net),
         IpNet::V6(_) => None,
     }
-}
-
-/// Returns whether two subnets have an address in common.
-pub(super) fn overlap(one: &(impl Into<IpNet> + Copy), other: &(impl Into<IpNet> + Copy)) -> bool {
-    let one: IpNet = (*one).into();
-    let other: IpNet = (*other).into();
-    one.contains(&other.network()) || other.contains(&one.network())
 }
 
 /// Returns the networks to which the namespace of the socket has routes. Leaves out default routes, and the

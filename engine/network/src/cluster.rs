@@ -15,8 +15,9 @@ use shoal_proto::encryption::{PeerRecord, TunnelSpec};
 use shoal_proto::error::Failure;
 use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::subnets::overlap;
 
-use super::addresses::{overlap, overlay_subnets};
+use super::addresses::overlay_subnets;
 use super::core::Core;
 use super::error::{Collected, Result};
 use super::host::settings::has_ipv6;

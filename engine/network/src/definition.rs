@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::subnets::overlap;
 use shoal_proto::time::Timestamp;
 
-use super::addresses::overlap;
 use super::config_only::Config;
 use super::gateway_mode::{GatewayMode, GatewayModes};
 use super::layout::{self, Layout, RequestedSubnet, read_subnets};

@@ -15,9 +15,9 @@ use shoal_engine_sys::netlink::{NetlinkError, link};
 use shoal_model::network::NetworkCreate;
 use shoal_proto::error::Failure;
 use shoal_proto::host_network::ETHERNET_MTU;
+use shoal_proto::subnets::overlap;
 
 use self::parents::{Action, Parent, closed_name, plan};
-use super::addresses::overlap;
 use super::core::Core;
 use super::definition::LocalNetwork;
 use super::error::{Collected, NetworkError, Result};

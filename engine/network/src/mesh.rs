@@ -30,8 +30,9 @@ use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
+use shoal_proto::subnets::overlap;
 
-use super::addresses::{mac_of, overlap, routed_networks};
+use super::addresses::{mac_of, routed_networks};
 use super::error::{NetworkError, Result};
 use super::half_closed;
 use super::host::Host;

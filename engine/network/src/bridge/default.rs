@@ -7,10 +7,10 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
 use shoal_model::options::{DefaultBridge, LocalNetworkOptions};
 use shoal_proto::error::Failure;
-use shoal_proto::subnets::SMALLEST_IPV6_MTU;
+use shoal_proto::subnets::{SMALLEST_IPV6_MTU, overlap};
 
 use super::{check_ipv6, check_ipv6_link};
-use crate::addresses::{check_usable, is_host, overlap};
+use crate::addresses::{check_usable, is_host};
 use crate::core::Core;
 use crate::definition::{Bridge, Driver, RequestedBridge, default_bridge_options};
 use crate::error::Result;

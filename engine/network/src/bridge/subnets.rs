@@ -12,10 +12,11 @@ use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_model::options::AddressPool;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::subnets::overlap;
 
 use super::BRIDGE_ALIAS;
 use crate::addresses::{
-    default_pools, first_host, overlap, overlay_subnets, pick_address, pick_subnet, subnet_size,
+    default_pools, first_host, overlay_subnets, pick_address, pick_subnet, subnet_size,
     unique_local_pool,
 };
 use crate::core::Core;

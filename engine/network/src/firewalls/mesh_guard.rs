@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::foreign::{self, user_chain};
+use shoal_proto::subnets::overlap;
 
 use super::Firewalls;
 use super::refusals::{self, Refusal};
@@ -99,7 +100,9 @@ fn leaves_out_mesh<'a>(
     let mut guards_private = false;
     for refusal in refusals {
         let is_private = refusal.destination.is_some_and(covers_private_range);
-        let is_mesh = refusal.destination.is_some_and(overlaps_aliases)
+        let is_mesh = refusal
+            .destination
+            .is_some_and(|net| overlap(&net, &ALIASES))
             || names(refusal.output.as_deref(), mesh_link);
         if !(is_private || is_mesh) || is_from_containers(refusal, bridges) {
             continue;
@@ -114,10 +117,6 @@ fn leaves_out_mesh<'a>(
 
 fn covers_private_range(subnet: Ipv4Net) -> bool {
     PRIVATE.iter().any(|range| subnet.contains(range))
-}
-
-fn overlaps_aliases(subnet: Ipv4Net) -> bool {
-    subnet.contains(&ALIASES) || ALIASES.contains(&subnet)
 }
 
 fn is_from_containers(refusal: &Refusal, bridges: &[(String, Ipv4Net)]) -> bool {

@@ -58,7 +58,7 @@ pub(crate) fn lacks_contacts(node: &Node) -> bool {
 
 /// Describes a network of a host that this subnet would hide from containers.
 pub fn hidden_network(store: &Store, subnet: Ipv4Net) -> Option<String> {
-    let overlaps = |other: &&Ipv4Net| other.contains(&subnet) || subnet.contains(*other);
+    let overlaps = |other: &&Ipv4Net| shoal_proto::subnets::overlap(*other, &subnet);
     let (node, used) = store.nodes().find_map(|node| {
         let host = report(node)?;
         Some((

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ipnet::Ipv6Net;
 use shoal_proto::object::Network;
+use shoal_proto::subnets::overlap;
 
 use crate::store::Store;
 
@@ -14,14 +15,10 @@ fn subnet_of(network: &Network) -> Option<Ipv6Net> {
     allocated.or(network.spec.ipv6_subnet)
 }
 
-fn overlap(left: Ipv6Net, right: Ipv6Net) -> bool {
-    left.contains(&right) || right.contains(&left)
-}
-
 /// Returns the networks whose IPv6 subnets overlap with `subnet`.
 pub(crate) fn overlapping_ipv6(store: &Store, subnet: Ipv6Net) -> impl Iterator<Item = &Network> {
     let overlaps =
-        move |other: &&Network| subnet_of(other).is_some_and(|other| overlap(other, subnet));
+        move |other: &&Network| subnet_of(other).is_some_and(|other| overlap(&other, &subnet));
     store.networks().map(AsRef::as_ref).filter(overlaps)
 }
 
@@ -45,6 +42,6 @@ pub(super) fn allocate(store: &Store, network: &Network, vni: u32) -> Result<Ipv
     (0..=u32::from(u16::MAX))
         .map(|step| u128::from((vni + step) & 0xffff))
         .map(|number| Ipv6Net::new_assert((prefix | (number << 64)).into(), 64))
-        .find(|subnet| !taken.iter().any(|other| overlap(*other, *subnet)))
+        .find(|subnet| !taken.iter().any(|other| overlap(other, subnet)))
         .ok_or_else(|| "the cluster has no free IPv6 subnet: name one with --subnet".to_owned())
 }

@@ -58,8 +58,7 @@ pub fn added_subnet(
     };
     ipam(&config, store)?;
 
-    if allocator::allocated_subnets(network)
-        .any(|own| own.contains(&subnet) || subnet.contains(&own))
+    if allocator::allocated_subnets(network).any(|own| shoal_proto::subnets::overlap(&own, &subnet))
     {
         return Err(overlap(subnet.into(), network));
     }

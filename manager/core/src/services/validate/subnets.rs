@@ -31,7 +31,7 @@ pub(super) fn several(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> 
         let subnet = ipam.subnet.ok_or_else(|| {
             Failure::invalid("each of several IPAM configurations needs a subnet")
         })?;
-        let overlaps = |other: &&Ipv4Net| other.contains(&subnet) || subnet.contains(*other);
+        let overlaps = |other: &&Ipv4Net| shoal_proto::subnets::overlap(*other, &subnet);
         if let Some(other) = earlier.iter().find(overlaps) {
             return Err(Failure::invalid(format!(
                 "the subnets {other} and {subnet} overlap"
