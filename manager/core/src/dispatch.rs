@@ -490,20 +490,9 @@ impl Hub {
 
 /// Returns the nodes that need the data of a network.
 fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
-    let mut nodes: Vec<NodeId> = store.nodes_on_network(network).collect();
-    if store
-        .network(network)
-        .is_some_and(|network| network.spec.ingress)
-    {
-        nodes.extend(
-            store
-                .nodes()
-                .filter(|node| node.ingress_address.is_some())
-                .map(|node| node.id),
-        );
-        nodes.sort_unstable();
-        nodes.dedup();
-    }
+    let mut nodes: Vec<NodeId> = store.network_members(network).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
     if encryption::tunnel_of(store, network).is_some() {
         nodes.retain(|node| can_encrypt(store, *node));
     }

@@ -319,6 +319,15 @@ impl Store {
             .map(|((_, node), _)| *node)
     }
 
+    /// Nodes that use the network: those of [`Self::nodes_on_network`], and then the routers of the routing
+    /// mesh if this is its network. A node that is both comes twice.
+    pub fn network_members(&self, id: NetworkId) -> impl Iterator<Item = NodeId> {
+        let is_ingress = self.network(id).is_some_and(|network| network.spec.ingress);
+        let routers = self.nodes().take_while(move |_| is_ingress);
+        let routers = routers.filter(|node| node.ingress_address.is_some());
+        self.nodes_on_network(id).chain(routers.map(|node| node.id))
+    }
+
     /// Returns whether the node runs a task on the network or has an attached container there.
     pub fn is_node_on_network(&self, node: NodeId, network: NetworkId) -> bool {
         self.index.network_nodes.contains_key(&(network, node))

@@ -186,14 +186,7 @@ impl View {
     }
 
     fn overlay(&self, network: &object::Network) -> Overlay {
-        let mut nodes = BTreeSet::from_iter(self.store.nodes_on_network(network.id));
-        if network.spec.ingress {
-            let in_mesh = self
-                .store
-                .nodes()
-                .filter(|node| node.ingress_address.is_some());
-            nodes.extend(in_mesh.map(|node| node.id));
-        }
+        let nodes = BTreeSet::from_iter(self.store.network_members(network.id));
         Overlay {
             name: network.spec.name.clone(),
             is_encrypted: encryption::is_encrypted(&self.store, network),

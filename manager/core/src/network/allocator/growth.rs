@@ -160,12 +160,8 @@ pub(crate) fn check_support(store: &Store, network: &Network) -> Result<(), Stri
 }
 
 fn members<'a>(store: &'a Store, network: &'a Network) -> impl Iterator<Item = &'a Node> {
-    let with_tasks = store
-        .nodes_on_network(network.id)
-        .filter_map(|id| store.node(id));
-    let routers = store.nodes().take_while(|_| network.spec.ingress);
-    let routers = routers.filter(|node| node.ingress_address.is_some());
-    with_tasks.chain(routers).map(AsRef::as_ref)
+    let members = store.network_members(network.id);
+    members.filter_map(|id| store.node(id)).map(AsRef::as_ref)
 }
 
 fn check_fit(network: &Network, subnets: Subnets<'_>, subnet: Ipv4Net) -> Result<(), String> {
