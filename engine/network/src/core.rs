@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use super::bridge::Bridges;
@@ -104,6 +104,13 @@ impl Core {
     pub(super) fn save_sandbox(&self, id: &str) -> Result<()> {
         let record = self.state.lock().records.get(id).cloned();
         record.map_or(Ok(()), |record| self.disk.save_sandbox(&record))
+    }
+
+    /// Locks the state, and brings its table of the mesh's ports up to date.
+    pub(crate) fn state_with_mesh_table(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        self.mesh.update_table(&self.host, &mut state);
+        state
     }
 }
 

@@ -134,8 +134,7 @@ impl Core {
             mesh,
         } = &mut *host;
         let [ipv4, ipv6] = {
-            let mut state = self.state.lock();
-            self.mesh.update_table(&self.host, &mut state);
+            let state = self.state_with_mesh_table();
             // The daemon may have written rules before its options changed, so it still applies empty ones.
             IpVersion::BOTH.map(|version| match self.host.writes_rules(version) {
                 true => self.host_rules(&state, version),

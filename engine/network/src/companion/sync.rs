@@ -84,8 +84,7 @@ impl Core {
     pub(crate) fn sync_mesh(&self) -> Result<bool> {
         let mut companion = self.companion.lock();
         let (mesh, ports, zones) = {
-            let mut state = self.state.lock();
-            self.mesh.update_table(&self.host, &mut state);
+            let state = self.state_with_mesh_table();
             let mesh = state.mesh.table.of(IpVersion::V4).clone();
             let keys = state.mesh.keys(&state.ports).into_iter();
             let ports = BTreeMap::from_iter(keys.map(|key| (key, self.mesh_targets(&mesh, key))));
@@ -120,11 +119,9 @@ impl Core {
     /// Sends the companion only the changed backends of the routing mesh, if it has the ports.
     pub(crate) fn sync_mesh_targets(&self) -> Result<()> {
         let mut companion = self.companion.lock();
-        let mesh = {
-            let mut state = self.state.lock();
-            self.mesh.update_table(&self.host, &mut state);
-            state.mesh.table.of(IpVersion::V4).clone()
-        };
+        let state = self.state_with_mesh_table();
+        let mesh = state.mesh.table.of(IpVersion::V4).clone();
+        drop(state);
 
         if self.send_targets(&mut companion, mesh).is_some() {
             return Ok(());
