@@ -14,7 +14,7 @@ mod findings;
 mod packet;
 mod sockets;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -78,6 +78,8 @@ pub struct PathProbes {
     /// `None` while the node has no peers.
     receiver: Option<(Path, Receiver)>,
     findings: Findings,
+    /// The blocked nodes that the engine was last told to avoid; `None` before the first round.
+    avoided: Option<BTreeSet<NodeId>>,
 }
 
 impl PathProbes {
@@ -87,6 +89,7 @@ impl PathProbes {
             is_encrypted,
             receiver: None,
             findings: Findings::default(),
+            avoided: None,
         }
     }
 
@@ -100,17 +103,23 @@ impl PathProbes {
         let end = Instant::now() + length;
         let result = self.try_round(length, asks).await;
 
-        let faults = self.faults().into_iter();
-        let blocked =
-            faults.filter_map(|(node, fault)| (fault == PathFault::Blocked).then_some(node));
-        let (is_encrypted, blocked) = (self.is_encrypted, blocked.collect());
-        let avoided = self
-            .networks
-            .run(move |core| core.avoid_nodes(is_encrypted, blocked))
-            .await;
-
+        let avoided = self.avoid_blocked().await;
         sleep_until(end).await;
         result.and(avoided)
+    }
+
+    async fn avoid_blocked(&mut self) -> Result<(), Failure> {
+        let mut faults = self.faults();
+        faults.retain(|_, fault| *fault == PathFault::Blocked);
+        let blocked = BTreeSet::from_iter(faults.into_keys());
+        if self.avoided.as_ref() == Some(&blocked) {
+            return Ok(());
+        }
+
+        self.avoided = Some(blocked.clone());
+        let is_encrypted = self.is_encrypted;
+        let avoid = move |core: &Core| core.avoid_nodes(is_encrypted, blocked);
+        self.networks.run(avoid).await
     }
 
     async fn try_round(&mut self, length: Duration, asks: bool) -> Result<(), Failure> {
