@@ -43,7 +43,6 @@ use super::folders::{open_or_make, remove_leftover};
 
 pub mod apply;
 mod damage;
-mod held;
 mod members;
 pub mod path;
 pub mod recipe;
@@ -128,8 +127,6 @@ struct Known {
     damaged: bool,
     /// Whether only the digest in the record is known.
     lacks_record: bool,
-    /// Whether one of the references comes from [`LayerPin::hold`].
-    is_held: bool,
 }
 
 impl Known {
@@ -139,7 +136,6 @@ impl Known {
             count: 0,
             damaged: false,
             lacks_record: false,
-            is_held: false,
         }
     }
 }
@@ -204,7 +200,7 @@ impl Drop for LayerPin {
 
 impl LayerStore {
     /// Opens the store of layers in the directory `path`. The reference counts of layers start at
-    /// zero, except for those that are held. The caller must pin the layers in use and then call [`Self::collect`], which
+    /// zero. The caller must pin the layers in use and then call [`Self::collect`], which
     /// deletes the unused layers.
     ///
     /// # Errors
@@ -236,12 +232,9 @@ impl LayerStore {
                 remove_leftover(&layers, &entry.name);
                 continue;
             };
-            let is_held = held::is_marked(&layers, &entry.name);
             let layer = match read_record(&layers, &entry.name) {
                 Ok(record) => Known {
                     damaged: damage::is_marked(&layers, &entry.name),
-                    is_held,
-                    count: usize::from(is_held),
                     ..Known::new(record)
                 },
                 Err(error) => {

@@ -378,15 +378,13 @@ fn names_of_deleted_files_are_refused() {
 }
 
 #[test]
-fn held_layers_stay_until_they_are_let_go() {
+fn unused_layers_and_abandoned_workspaces_are_removed() {
     let mut fixture = Fixture::new(SnapshotDriver::Overlay);
-    let held = fixture.add(base());
-    let digest = held.record().digest;
-    held.hold().unwrap();
-    held.hold().unwrap();
+    let used = fixture.add(base());
+    let digest = used.record().digest;
     let other = fixture.add(Archive::default().file("x", b"x"));
     let dropped = other.record().digest;
-    drop((held, other));
+    drop(other);
     assert!(fixture.store.layers().record(&dropped).is_none());
 
     let abandoned = Workspace::new(&fixture.store, &[digest]).unwrap();
@@ -395,13 +393,6 @@ fn held_layers_stay_until_they_are_let_go() {
     std::mem::forget(abandoned);
     fixture.store = open(fixture.host.path(), fixture.driver);
     assert_eq!(fixture.staging(), 0);
-    assert_eq!(fixture.store.layers().held(), [digest]);
-    let pin = fixture.store.layers().pin(&digest).unwrap();
-    fixture.store.layers().let_go(&digest).unwrap();
-    fixture.store.layers().let_go(&digest).unwrap();
-    assert!(fixture.store.layers().record(&digest).is_some());
-    drop(pin);
-    assert!(fixture.store.layers().record(&digest).is_none());
 }
 
 #[test]
