@@ -397,14 +397,6 @@ impl NetworkController {
             .collect()
     }
 
-    /// Returns the name of the network that carries the container's default route.
-    pub fn default_gateway(&self, id: &str) -> Option<String> {
-        let state = self.core.state.lock();
-        state
-            .gateway(state.records.get(id)?)
-            .map(|endpoint| endpoint.info.network_name.clone())
-    }
-
     /// Returns the addresses that `host-gateway` means, beginning with that of IPv4. There are none without the default
     /// bridge and without the daemon's option for them.
     pub fn host_gateways(&self) -> Vec<IpAddr> {

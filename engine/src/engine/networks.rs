@@ -1,11 +1,9 @@
 //! Operations on networks that also involve containers or publish events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::id::NodeId;
 
 use super::Inner;
 use crate::container::network;
@@ -158,23 +156,6 @@ impl Networks {
     /// The kernel could not be configured. Each call of [`Self::resync`] tries again.
     pub async fn apply_cluster(&self, state: ClusterNetworkState) -> Result<(), Failure> {
         self.inner.networks.apply_cluster(state).await
-    }
-
-    /// Removes the cluster's networks after this node has left the cluster. Containers on these
-    /// networks must have been removed before.
-    ///
-    /// # Errors
-    /// The kernel could not be configured. Each call of [`Self::resync`] tries again.
-    pub async fn leave_cluster(&self) -> Result<(), Failure> {
-        self.inner.teardowns.all().await;
-        let nothing = ClusterNetworkState {
-            node_id: NodeId::default(),
-            data_path_addr: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            data_path_port: 4789,
-            networks: BTreeMap::new(),
-            published: Default::default(),
-        };
-        self.inner.networks.apply_cluster(nothing).await
     }
 
     /// Compares the network configuration in the kernel with the expected one, and repairs

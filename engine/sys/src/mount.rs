@@ -258,15 +258,6 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(source, target)?)
 }
 
-/// Makes the mount at `target` and all mounts below it private. Mounts that are later created below
-/// `target` do not appear in other mount namespaces.
-pub fn make_private(target: &Path) -> io::Result<()> {
-    Ok(mount_change(
-        target,
-        MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
-    )?)
-}
-
 /// Unmounts `target`. Processes with open files can continue to use the mount. Does nothing if
 /// `target` is not a mount point.
 pub fn detach(target: &Path) -> io::Result<()> {

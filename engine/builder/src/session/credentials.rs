@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_buildkit::filesync::auth_client::AuthClient;
-use shoal_buildkit::filesync::{
-    CredentialsRequest, FetchTokenRequest, GetTokenAuthorityRequest, VerifyTokenAuthorityRequest,
-};
+use shoal_buildkit::filesync::{CredentialsRequest, FetchTokenRequest};
 use shoal_buildkit::secrets::GetSecretRequest;
 use shoal_buildkit::secrets::secrets_client::SecretsClient;
 use shoal_registry::Credentials;
@@ -134,59 +132,6 @@ impl Session {
             serveraddress: registry.to_owned(),
             ..Credentials::default()
         })
-    }
-
-    /// Returns the public key with which the client signs for a registry, so that a builder need not ask it
-    /// for each token; `None` if the client does not do this.
-    ///
-    /// # Errors
-    /// Fails if the client ends.
-    pub async fn token_authority(
-        &self,
-        registry: &str,
-        salt: &[u8],
-    ) -> Result<Option<Vec<u8>>, BuildError> {
-        let request = GetTokenAuthorityRequest {
-            host: client_name(registry),
-            salt: salt.to_vec().into(),
-        };
-        self.wait(async {
-            match self.auth().get_token_authority(request).await {
-                Ok(response) => Ok(Some(response.into_inner().public_key.into())),
-                Err(status) if matches!(status.code(), Code::Unavailable | Code::Unimplemented) => {
-                    Ok(None)
-                }
-                Err(status) => Err(refused(
-                    &format!("cannot get the key for tokens of {registry}"),
-                    &status,
-                )),
-            }
-        })
-        .await
-    }
-
-    /// Lets the client sign `payload`, which proves that it has the key of [`Self::token_authority`].
-    ///
-    /// # Errors
-    /// Fails if the client ends or refuses.
-    pub async fn verify_token_authority(
-        &self,
-        registry: &str,
-        payload: &[u8],
-        salt: &[u8],
-    ) -> Result<Vec<u8>, BuildError> {
-        let request = VerifyTokenAuthorityRequest {
-            host: client_name(registry),
-            payload: payload.to_vec().into(),
-            salt: salt.to_vec().into(),
-        };
-        self.wait(async {
-            let signed = self.auth().verify_token_authority(request).await;
-            let what = format!("cannot check the key for tokens of {registry}");
-            let signed = signed.map_err(|status| refused(&what, &status))?;
-            Ok(signed.into_inner().signed.into())
-        })
-        .await
     }
 
     /// Lets the client get a token of a registry, so that its password stays there.

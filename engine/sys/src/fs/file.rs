@@ -3,7 +3,7 @@
 //! Some of them take a file descriptor that was opened with `O_PATH`. Such a descriptor identifies
 //! a file but gives no access to its contents.
 
-use std::ffi::{CStr, OsStr, OsString};
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -225,9 +225,4 @@ pub fn replace_file(
     rustix::fs::fdatasync(&file)?;
     directory.rename(&temporary, directory, name)?;
     Ok(rustix::fs::fsync(directory)?)
-}
-
-/// Converts a C string to a file name.
-pub fn os_name(name: &CStr) -> &OsStr {
-    OsStr::from_bytes(name.to_bytes())
 }

@@ -150,14 +150,8 @@ async fn secrets_and_logins_come_from_the_client() {
     };
     let token = session.token(request).await.expect("token");
     assert_eq!(token.token, "repository:a:pull@r:5000");
-    assert_eq!(
-        session.token_authority("r", b"salt").await.expect("answer"),
-        None
-    );
     let fixed = session.fixed_token("r").await.expect("token");
     assert_eq!(fixed.registrytoken, "@r");
-    let signed = session.verify_token_authority("r", b"text", b"salt").await;
-    assert_eq!(signed.expect("signature"), b"text");
 }
 
 #[tokio::test]
