@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shoal_engine_sys::fs::remove_tree;
+use shoal_engine_sys::fs::{create_private_dir, remove_tree};
 use shoal_engine_sys::{namespace, proc};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
@@ -178,11 +178,7 @@ impl Order {
         let failed =
             |error: io::Error| Failure::new(ErrorKind::Internal, self.cannot(&chain(&error)));
         remove_tree(&partial).map_err(failed)?;
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&partial)
-            .map_err(failed)?;
+        create_private_dir(&partial).map_err(failed)?;
         if let Err(error) = self.dump(&criu, &config, &places, &partial) {
             let _ = remove_tree(&partial);
             return Err(failed(error));

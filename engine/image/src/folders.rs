@@ -2,10 +2,9 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use shoal_engine_sys::fs::{self, Directory};
+use shoal_engine_sys::fs::{self, Directory, create_private_dir};
 
 /// Removes what an earlier run has left. A failure is only logged: a file that cannot be deleted must not keep the
 /// daemon from starting. Such a leftover gives up its name for one that begins with `.gone-`.
@@ -29,10 +28,7 @@ pub fn remove_leftover(directory: &Directory, name: &OsStr) {
 /// Opens a directory of a store, and creates the directory if it does not exist. Only root
 /// gets access.
 pub fn open_or_make(path: &Path) -> io::Result<Directory> {
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)?;
+    create_private_dir(path)?;
     let directory = Directory::open(path)?;
     // Layers contain setuid programs, which other users of the host must not be able to run.
     fs::set_mode(&directory, 0o700)?;

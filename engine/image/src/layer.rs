@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use shoal_engine_sys::fs::{self, Directory};
+use shoal_engine_sys::fs::{self, Directory, ignore_missing};
 use shoal_proto::error::chain;
 use shoal_proto::time::Timestamp;
 
@@ -420,11 +420,8 @@ impl LayerStore {
         let place = self.fresh_name();
         self.links.remove_tree(OsStr::new(&record.short))?;
         let hex = record.digest.hex();
-        match self.layers.rename(OsStr::new(&hex), &self.staging, &place) {
-            // The layer was damaged.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => other?,
-        }
+        // The directory of a damaged layer may be missing.
+        ignore_missing(self.layers.rename(OsStr::new(&hex), &self.staging, &place))?;
         Ok(place)
     }
 

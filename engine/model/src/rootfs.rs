@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use shoal_engine_sys::fs::Directory;
+use shoal_engine_sys::fs::{Directory, ignore_missing};
 use shoal_engine_sys::mount::{self, Overlay};
 use shoal_engine_sys::user_namespace::UserNamespace;
 
@@ -85,10 +85,9 @@ impl RootfsMount {
         if *volatile {
             // Overlayfs marks the work directory of a volatile mount and refuses to mount it again,
             // so the directory is deleted first.
-            match Directory::open(work).and_then(|work| work.remove_tree(OsStr::new("work"))) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            ignore_missing(
+                Directory::open(work).and_then(|work| work.remove_tree(OsStr::new("work"))),
+            )?;
         }
 
         let overlay = Overlay {

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use shoal_engine_sys::fs::ignore_missing;
 use shoal_proto::codec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::Protocol;
@@ -301,24 +302,15 @@ impl Disk {
 
     /// Removes `<exec_root>/network`.
     pub(super) fn remove_transient(&self) -> Result<()> {
-        match fs::remove_dir_all(&self.transient) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetworkError::io(
-                format!("remove {}", self.transient.display()),
-            )(error)),
-            _ => Ok(()),
-        }
+        let what = format!("remove {}", self.transient.display());
+        ignore_missing(fs::remove_dir_all(&self.transient)).map_err(NetworkError::io(what))
     }
 }
 
 /// Removes a file, unless it is missing.
 fn remove_file(path: &Path) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetworkError::io(format!(
-            "remove {}",
-            path.display()
-        ))(error)),
-        _ => Ok(()),
-    }
+    let what = format!("remove {}", path.display());
+    ignore_missing(fs::remove_file(path)).map_err(NetworkError::io(what))
 }
 
 fn is_json(path: &Path) -> bool {

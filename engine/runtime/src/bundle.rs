@@ -1,7 +1,6 @@
 //! The OCI bundle in the shim's directory: the files that describe a container to its runtime.
 
 use std::collections::HashMap;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -10,6 +9,7 @@ use oci_spec::runtime::{
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use shoal_engine_sys::fs::if_present;
 
 use crate::shim::client::{ShimError, write_file, write_json};
 use crate::shim::config::{RuntimeKind, SECCOMP_FILE, SPEC_FILE, ShimConfig};
@@ -219,13 +219,8 @@ impl LinuxPart {
 /// Reads the compiled system call filter from the shim's directory `dir`. Returns `None` if the
 /// container has no filter.
 pub(crate) fn read_filter(dir: &Path) -> Result<Option<Vec<u8>>, RuntimeFailure> {
-    match std::fs::read(dir.join(SECCOMP_FILE)) {
-        Ok(program) => Ok(Some(program)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(RuntimeFailure::other(format!(
-            "cannot read the seccomp filter: {error}"
-        ))),
-    }
+    if_present(std::fs::read(dir.join(SECCOMP_FILE)))
+        .map_err(|error| RuntimeFailure::other(format!("cannot read the seccomp filter: {error}")))
 }
 
 fn read<T: DeserializeOwned>(dir: &Path) -> Result<T, RuntimeFailure> {

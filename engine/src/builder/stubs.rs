@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, ProcLinks};
+use shoal_engine_sys::fs::{self, Directory, FileKind, ProcLinks, is_missing};
 
 /// Folders with file systems of the kernel, in which mount points leave nothing behind.
 const KERNEL_FOLDERS: [&str; 3] = ["/proc", "/sys", "/dev"];
@@ -144,10 +144,7 @@ fn enter<'a>(root: &Directory, path: &'a Path) -> io::Result<Option<(Directory, 
 }
 
 fn is_gone(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-    ) || error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
+    is_missing(error) || error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
 }
 
 /// Changes the entries of a folder without changing its modification time, so that equal steps leave equal

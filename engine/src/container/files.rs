@@ -4,11 +4,12 @@
 mod edits;
 
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
+use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::mount::{MountFlags, UnmountFlags};
+use shoal_engine_sys::fs::create_private_dir;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::text::decode;
 
@@ -235,12 +236,7 @@ pub(crate) fn write_secrets(
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let made = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder);
-
-    made.map_err(|error| failed("make", folder, &error))?;
+    create_private_dir(folder).map_err(|error| failed("make", folder, &error))?;
     // Stacks bring their scripts as configs, so the files may be executed.
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     let options = c"mode=0700";

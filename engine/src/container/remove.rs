@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use shoal_engine_sys::fs::ignore_missing;
 use shoal_proto::error::Failure;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, spawn_blocking};
@@ -255,12 +256,8 @@ fn remove_record(container: &Container) -> Result<(), Failure> {
     let record = container.folder.join(RECORD_FILE);
     // A full disk may have no room for the new name.
     let renamed = std::fs::rename(&record, container.folder.join(REMOVED_FILE));
-    match renamed.or_else(|_| std::fs::remove_file(&record)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Failure::internal(&error))
-        }
-        _ => Ok(()),
-    }
+    let removed = renamed.or_else(|_| std::fs::remove_file(&record));
+    ignore_missing(removed).map_err(|error| Failure::internal(&error))
 }
 
 /// Maximum number of attempts to remove a folder in which another process still creates files.

@@ -12,6 +12,8 @@ use std::path::Path;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::fs::ignore_missing;
+
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 const STACK_BYTES: usize = 256 * 1024;
 
@@ -152,10 +154,7 @@ pub fn unbind(path: &Path) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     }
 
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(std::fs::remove_file(path))
 }
 
 /// Creates the directory in which namespaces are bound, and makes it a private mount point, unless
@@ -186,10 +185,7 @@ pub fn remove_folder(folder: &Path) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     }
 
-    match std::fs::remove_dir(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(std::fs::remove_dir(folder))
 }
 
 fn is_mount_point(folder: &Path) -> io::Result<bool> {

@@ -16,7 +16,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use shoal_engine_sys::fs::{self, Directory};
+use shoal_engine_sys::fs::{self, Directory, if_present};
 use shoal_image::Digest;
 use shoal_proto::time::Timestamp;
 
@@ -120,11 +120,8 @@ impl Contents {
 
     fn read(directory: &Directory) -> io::Result<Self> {
         let mut text = Vec::new();
-        match directory.open_file(Path::new(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            file => {
-                file?.read_to_end(&mut text)?;
-            }
+        if let Some(mut file) = if_present(directory.open_file(Path::new(FILE)))? {
+            file.read_to_end(&mut text)?;
         }
         let mut contents = Self::parse(&text);
         if contents.boot != boot()? {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prost::Message;
 use shoal_buildkit::control::BuildHistoryRecord;
+use shoal_engine_sys::fs::ignore_missing;
 use shoal_image::Digest;
 use shoal_image::digest::Hasher;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -95,12 +96,8 @@ impl Files {
     }
 
     pub(super) fn remove_record(&self, id: &str) -> Result<(), Failure> {
-        match fs::remove_file(self.record_path(id)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(failed("cannot delete the record of a build", &error))
-            }
-            _ => Ok(()),
-        }
+        ignore_missing(fs::remove_file(self.record_path(id)))
+            .map_err(|error| failed("cannot delete the record of a build", &error))
     }
 
     /// Writes a content. Returns its digest and size.
@@ -137,11 +134,8 @@ impl Files {
     }
 
     pub(super) fn remove_content(&self, digest: &Digest) {
-        match fs::remove_file(self.content_path(digest)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(%digest, %error, "cannot delete a content of the history of builds");
-            }
-            _ => {}
+        if let Err(error) = ignore_missing(fs::remove_file(self.content_path(digest))) {
+            warn!(%digest, %error, "cannot delete a content of the history of builds");
         }
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, Metadata, ProcLinks};
+use shoal_engine_sys::fs::{self, Directory, Metadata, ProcLinks, is_missing};
 use shoal_syntax::glob::{Glob, clean};
 
 use super::pattern::{has_wildcard, name_glob};
@@ -82,13 +82,6 @@ fn matching(root: &Directory, folder: &Path, glob: &Glob) -> io::Result<Vec<Path
         .collect();
     names.sort();
     Ok(names.into_iter().map(|name| folder.join(name)).collect())
-}
-
-pub(crate) fn is_missing(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-    )
 }
 
 /// A file or folder in a tree.

@@ -8,6 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use shoal_engine_sys::fs::ignore_missing;
 use shoal_engine_sys::{memory, netns, process};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -78,10 +79,7 @@ fn run(dir: &Path) -> io::Result<()> {
 fn listen(dir: &Path) -> io::Result<UnixListener> {
     let handle = std::fs::File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", handle.as_raw_fd());
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    ignore_missing(std::fs::remove_file(&path))?;
 
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use shoal_engine_sys::fs::ignore_missing;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::foreign;
@@ -29,11 +30,8 @@ fn keep_router_advertisements() -> io::Result<()> {
         let is =
             |name, value| netns::read_setting(&setting(name)).is_ok_and(|found| found == value);
         if is("accept_ra", "1") && is("forwarding", "0") {
-            match netns::write_setting(&setting("accept_ra"), "2") {
-                // The link has just been removed.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                result => result?,
-            }
+            // The link may just have been removed.
+            ignore_missing(netns::write_setting(&setting("accept_ra"), "2"))?;
         }
     }
     Ok(())

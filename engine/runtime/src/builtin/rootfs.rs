@@ -14,7 +14,7 @@ use rustix::mount::{
     OpenTreeFlags, UnmountFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount,
     fsopen, mount_change, move_mount, open_tree, unmount,
 };
-use shoal_engine_sys::fs::{self, Directory, FileKind, PROC_MAGIC, ProcLinks};
+use shoal_engine_sys::fs::{self, Directory, FileKind, PROC_MAGIC, ProcLinks, is_missing};
 use shoal_engine_sys::mount_tree;
 use shoal_engine_sys::namespace::MountChange;
 use shoal_engine_sys::user_namespace::UserNamespace;
@@ -368,14 +368,7 @@ impl Root {
         let (directory, path) = containing.unwrap_or((&self.directory, path));
         match directory.open_any(path, true) {
             Ok(found) => Ok(Some(found)),
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
-                Ok(None)
-            }
+            Err(error) if is_missing(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

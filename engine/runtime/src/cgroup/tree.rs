@@ -7,6 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::event::EventfdFlags;
+use shoal_engine_sys::fs::if_present;
 
 use shoal_engine_sys::process::SingleThread;
 
@@ -130,11 +131,7 @@ impl Cgroup {
     fn add(&self, list: &str, pid: &str) -> io::Result<()> {
         let mut found = false;
         for directory in self.directories() {
-            match std::fs::write(directory.join(list), pid) {
-                Ok(()) => found = true,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
+            found |= if_present(std::fs::write(directory.join(list), pid))?.is_some();
         }
         if found {
             Ok(())

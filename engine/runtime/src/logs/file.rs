@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
 use rustix::process::{WaitId, WaitIdOptions};
+use shoal_engine_sys::fs::{if_present, ignore_missing};
 use shoal_engine_sys::namespace::open_process;
 use shoal_engine_sys::process::{self, Fork, SingleThread};
 
@@ -168,13 +169,13 @@ impl RotatedFile {
         let max_file = self.options.max_file.max(1);
         for number in (1..max_file + self.kept).rev() {
             for packed in [false, true] {
-                rename_if_there(
-                    &numbered(self.path(), number, packed),
-                    &numbered(self.path(), number + 1, packed),
-                )?;
+                let from = numbered(self.path(), number, packed);
+                let to = numbered(self.path(), number + 1, packed);
+                ignore_missing(std::fs::rename(from, to))?;
             }
         }
-        rename_if_there(self.path(), &numbered(self.path(), 1, false))?;
+        let first = numbered(self.path(), 1, false);
+        ignore_missing(std::fs::rename(self.path(), first))?;
         self.kept += 1;
         self.delete_oldest()?;
 
@@ -202,7 +203,7 @@ impl RotatedFile {
                 if may_stay && !remove_if_unread(&path)? {
                     return Ok(());
                 }
-                remove_if_there(&path)?;
+                ignore_missing(std::fs::remove_file(&path))?;
             }
             self.kept -= 1;
         }
@@ -312,12 +313,7 @@ pub fn lock_for_reading(file: &File) -> io::Result<()> {
 
 /// Opens and locks a file; `None` if the file does not exist or a reader has locked it.
 fn open_unread(path: &Path) -> io::Result<Option<File>> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    Ok(lock_for_deletion(&file).then_some(file))
+    Ok(if_present(File::open(path))?.filter(lock_for_deletion))
 }
 
 /// Locks a file, and returns whether it has no reader. Some network file systems have no locks. There,
@@ -385,13 +381,6 @@ pub fn numbered(path: &Path, number: u32, packed: bool) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
-    match std::fs::rename(from, to) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
-}
-
 fn is_there(path: &Path, number: u32) -> bool {
     [false, true].map(|packed| numbered(path, number, packed).exists()) != [false, false]
 }
@@ -403,15 +392,8 @@ fn remove_if_unread(path: &Path) -> io::Result<bool> {
     if locked.is_none() && path.exists() {
         return Ok(false);
     }
-    remove_if_there(path)?;
+    ignore_missing(std::fs::remove_file(path))?;
     Ok(true)
-}
-
-fn remove_if_there(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
 }
 
 #[cfg(test)]

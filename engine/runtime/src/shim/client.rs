@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::Serialize;
+use shoal_engine_sys::fs::create_private_dir;
 use shoal_engine_sys::process::SealedProgram;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -664,11 +665,7 @@ fn make_dir(dir: &Path) -> Result<(), ShimError> {
         source,
     };
     if let Some(parent) = dir.parent() {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(parent)
-            .map_err(failed)?;
+        create_private_dir(parent).map_err(failed)?;
     }
     std::fs::DirBuilder::new()
         .mode(0o700)

@@ -11,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::time::Duration;
 
+use shoal_engine_sys::fs::ignore_missing;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -85,10 +86,7 @@ impl Freezer {
 
 /// A container may have ended meanwhile.
 fn thaw_all(paths: &[String]) -> io::Result<()> {
-    let thaw = |path: &String| match Cgroup::open(path).and_then(|cgroup| cgroup.thaw()) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    };
+    let thaw = |path: &String| ignore_missing(Cgroup::open(path).and_then(|cgroup| cgroup.thaw()));
     Vec::from_iter(paths.iter().map(thaw)).into_iter().collect()
 }
 

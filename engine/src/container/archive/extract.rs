@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
+use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, ignore_missing, is_missing};
 use shoal_proto::error::{Failure, chain};
 
 use super::{as_path, write_failed};
@@ -317,11 +317,7 @@ impl<'a> Extraction<'a> {
             let opened = self.root.open_dir(path.strip_prefix("/").unwrap_or(&path));
             match opened.and_then(|directory| fs::set_times(&directory, modified)) {
                 // Ignore a missing directory: a later entry of the archive has replaced it.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                    ) => {}
+                Err(error) if is_missing(&error) => {}
                 other => other.map_err(|error| write_failed("chtimes", &path, &error))?,
             }
         }
@@ -407,10 +403,7 @@ fn remove(parent: &Directory, name: &OsStr, depth: usize) -> io::Result<()> {
     };
 
     if !parent.stat(name)?.is_some_and(|metadata| metadata.is_dir()) {
-        return match parent.remove_file(name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        };
+        return ignore_missing(parent.remove_file(name));
     }
 
     let directory = parent.enter(name)?;

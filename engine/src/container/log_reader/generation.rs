@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use shoal_engine_sys::fs::if_present;
 use shoal_proto::time::Timestamp;
 use shoal_runtime::logs::file::{lock_for_reading, numbered, sequence};
 use shoal_runtime::logs::packed_identity;
@@ -136,11 +137,7 @@ fn unpack(packed: &File) -> io::Result<File> {
 }
 
 fn inode_of(path: &Path) -> io::Result<Option<u64>> {
-    match std::fs::metadata(path) {
-        Ok(metadata) => Ok(Some(metadata.ino())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(if_present(std::fs::metadata(path))?.map(|metadata| metadata.ino()))
 }
 
 /// Returns whether a file with this number exists.

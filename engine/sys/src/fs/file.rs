@@ -4,11 +4,12 @@
 //! a file but gives no access to its contents.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, XattrFlags};
 use rustix::io::Errno;
@@ -225,4 +226,30 @@ pub fn replace_file(
     rustix::fs::fdatasync(&file)?;
     directory.rename(&temporary, directory, name)?;
     Ok(rustix::fs::fsync(directory)?)
+}
+
+/// Returns `None` if an operation has failed because its file does not exist.
+pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Treats a change of a file that does not exist, such as its removal, as a success.
+pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    if_present(result).map(drop)
+}
+
+/// Returns whether a path has led nowhere: a part of it does not exist, or is no directory.
+pub fn is_missing(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
+/// Creates a directory and its missing parents, which only their owner can enter.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use shoal_buildkit::pb;
-use shoal_engine_sys::fs::{self, Directory, FileKind, ProcLinks};
+use shoal_engine_sys::fs::{self, Directory, FileKind, ProcLinks, is_missing};
 use shoal_image::layer::stream::Limits;
 use shoal_syntax::glob::clean;
 use tokio_util::sync::CancellationToken;
@@ -242,7 +242,7 @@ impl Editor<'_> {
         parents: ParentSettings,
     ) -> Result<(Made, PathBuf), BuildError> {
         let settled = match self.root.settle(target, ProcLinks::AsText) {
-            Err(error) if select::is_missing(&error) => {
+            Err(error) if is_missing(&error) => {
                 return Err(super::target::no_folder(
                     target.parent().unwrap_or(Path::new("")),
                 ));
@@ -293,7 +293,7 @@ impl Editor<'_> {
         let path = relative(&action.path);
         let parent = path.parent().unwrap_or(Path::new(""));
         let (made, path) = match self.root.open_dir(parent) {
-            Err(error) if select::is_missing(&error) => return Err(select::not_found(parent)),
+            Err(error) if is_missing(&error) => return Err(select::not_found(parent)),
             parent => {
                 parent?;
                 let parents = ParentSettings {
@@ -340,7 +340,7 @@ impl Editor<'_> {
             .ok_or_else(|| BuildError::invalid("cannot make a link without a name"))?;
         let parent = path.parent().unwrap_or(Path::new(""));
         let directory = match self.root.open_dir(parent) {
-            Err(error) if select::is_missing(&error) => return Err(select::not_found(parent)),
+            Err(error) if is_missing(&error) => return Err(select::not_found(parent)),
             directory => directory?,
         };
         match directory.make_link(name, OsStr::new(&action.oldpath)) {
@@ -370,7 +370,7 @@ impl Editor<'_> {
                 .ok_or_else(|| BuildError::invalid("cannot remove the root directory"))?;
             let parent = self.root.open_dir(path.parent().unwrap_or(Path::new("")));
             let parent = match parent {
-                Err(error) if select::is_missing(&error) => None,
+                Err(error) if is_missing(&error) => None,
                 parent => Some(parent?),
             };
             let exists = match &parent {

@@ -1,11 +1,11 @@
 //! Owners of copied files, by name or number.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 
 use shoal_buildkit::pb;
 use shoal_buildkit::pb::user_opt::User;
-use shoal_engine_sys::fs::Directory;
+use shoal_engine_sys::fs::{Directory, is_missing};
 
 use crate::BuildError;
 
@@ -66,12 +66,7 @@ fn unknown(kind: &str, name: &str, file: &str) -> BuildError {
 /// Returns the text of a file, or an empty one if there is none.
 fn read(root: &Directory, path: &str) -> Result<Vec<u8>, BuildError> {
     let file = match root.open_file(Path::new(path)) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
+        Err(error) if is_missing(&error) => {
             return Ok(Vec::new());
         }
         file => file.map_err(|error| BuildError::from(error).context(path))?,

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, ProcLinks};
+use shoal_engine_sys::fs::{self, Directory, ProcLinks, is_missing};
 
 use crate::BuildError;
-use crate::tree::select::is_missing;
 
 /// Bit of a folder's mode that passes its group on to new files, and itself to new folders.
 pub(super) const SET_GROUP: u32 = 0o2000;

@@ -1,7 +1,6 @@
 //! [`Git`], which runs the `git` program of the host.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use shoal_engine_sys::fs::{create_private_dir, ignore_missing};
 use shoal_engine_sys::process::kill_group;
 use shoal_proto::error::Failure;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -73,10 +73,7 @@ pub(crate) struct Git {
 
 /// Removes what interrupted builds have left. `root` is the folder of the builder.
 pub(crate) fn clean(root: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(root.join(FOLDER)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(std::fs::remove_dir_all(root.join(FOLDER)))
 }
 
 /// A private folder, which is deleted with this value.
@@ -89,8 +86,7 @@ impl Folder {
 
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = root.join(FOLDER).join(number.to_string());
-        let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&path)?;
+        create_private_dir(&path)?;
         Ok(Self(path))
     }
 }
