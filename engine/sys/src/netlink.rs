@@ -250,6 +250,11 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
+/// Returns the value of the first attribute of the type `wanted`.
+pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(bytes).find_map(|(kind, value)| (kind == wanted).then_some(value))
+}
+
 /// Parses attributes and returns the type and value of each. Stops at the first malformed
 /// attribute.
 pub fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
@@ -350,6 +355,14 @@ impl NetlinkSocket {
         self.batch(std::slice::from_ref(&request))
             .pop()
             .unwrap_or(Ok(()))
+    }
+
+    /// Executes one request, and succeeds also if its object does not exist.
+    pub fn request_if_present(&mut self, request: Request) -> Result<(), NetlinkError> {
+        match self.request(request) {
+            Err(error) if error.missing() => Ok(()),
+            other => other,
+        }
     }
 
     /// Executes many requests with as few system calls as possible. All requests are executed, even
@@ -640,9 +653,7 @@ fn acknowledgement(flags: u16, body: &[u8], what: &str) -> Result<(), NetlinkErr
         };
 
         let details = body.get(4 + original.next_multiple_of(4)..).unwrap_or(&[]);
-        error.message = attributes(details)
-            .find(|(kind, _)| *kind == 1)
-            .map_or_else(String::new, |(_, t)| text_of(t));
+        error.message = attribute(details, 1).map_or_else(String::new, text_of);
     }
 
     Err(error)

@@ -152,10 +152,7 @@ impl Core {
         let mut route = self.host.route.lock();
         match link::find(&mut route, name)? {
             Some(found) if found.group == self.host.group => {
-                match route.request(link::delete(found.index)) {
-                    Err(error) if !error.missing() => Err(error.into()),
-                    _ => Ok(()),
-                }
+                Ok(route.request_if_present(link::delete(found.index))?)
             }
             Some(found) if found.kind == "bridge" => self.host.route_loopback(name, false),
             _ => Ok(()),

@@ -145,10 +145,9 @@ impl Router {
         addresses: &[IpNet],
     ) -> Result<u32> {
         // The kernel may not have removed the previous router yet.
-        match overlay.route.request(link::delete_by_name(links.port)) {
-            Err(error) if !error.missing() => return Err(error.into()),
-            _ => {}
-        }
+        overlay
+            .route
+            .request_if_present(link::delete_by_name(links.port))?;
 
         let bridge = link::find(&mut overlay.route, BRIDGE)?;
         let mtu = bridge.ok_or_else(|| vanished(BRIDGE))?.mtu;

@@ -31,10 +31,9 @@ impl Core {
                 }
             }
             // This end comes last, so an interrupted change is repeated.
-            match overlay.route.request(link::set_mtu(port.index, mtu)) {
-                Err(error) if !error.missing() => return Err(error.into()),
-                _ => {}
-            }
+            overlay
+                .route
+                .request_if_present(link::set_mtu(port.index, mtu))?;
         }
 
         overlay.may_have_other_mtus = false;

@@ -156,10 +156,7 @@ impl Core {
             return Ok(());
         };
 
-        match overlay.route.request(link::take_off(name)) {
-            Err(error) if !error.missing() => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(overlay.route.request_if_present(link::take_off(name))?)
     }
 }
 

@@ -84,10 +84,7 @@ impl Shaper {
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Result<()> {
-        match self.route.request(link::delete_by_name(name)) {
-            Err(error) if !error.missing() => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(self.route.request_if_present(link::delete_by_name(name))?)
     }
 
     pub(super) fn create_queue(&mut self, name: &str) -> Result<()> {

@@ -83,10 +83,9 @@ impl Transit {
     }
 
     pub(super) fn remove_device(&mut self) -> Result<()> {
-        match self.route.request(link::delete_by_name(DEVICE)) {
-            Err(error) if !error.missing() => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(self
+            .route
+            .request_if_present(link::delete_by_name(DEVICE))?)
     }
 
     /// Activates the device, and routes all packets to it. Returns the number of changes.

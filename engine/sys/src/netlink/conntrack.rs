@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{NetlinkError, NetlinkSocket, Request, attributes};
+use super::{NetlinkError, NetlinkSocket, Request, attribute, attributes};
 use crate::ip::from_octets;
 
 const IPCTNL_MSG_CT_GET: u16 = 0x101;
@@ -99,26 +99,24 @@ fn is_empty(socket: &mut NetlinkSocket) -> Result<bool, NetlinkError> {
 }
 
 fn parse(attrs: &[u8]) -> Option<Connection> {
-    let find = |bytes, wanted: u16| {
-        attributes(bytes)
-            .find(|(kind, _)| *kind == wanted)
-            .map(|(_, value)| value)
-    };
-
-    let original = find(attrs, CTA_TUPLE_ORIG)?;
-    let reply = find(attrs, CTA_TUPLE_REPLY)?;
+    let original = attribute(attrs, CTA_TUPLE_ORIG)?;
+    let reply = attribute(attrs, CTA_TUPLE_REPLY)?;
     let addr = |tuple, kinds: [u16; 2]| {
-        let addresses = find(tuple, CTA_TUPLE_IP)?;
-        from_octets(kinds.into_iter().find_map(|kind| find(addresses, kind))?)
+        let addresses = attribute(tuple, CTA_TUPLE_IP)?;
+        from_octets(
+            kinds
+                .into_iter()
+                .find_map(|kind| attribute(addresses, kind))?,
+        )
     };
     let source = [CTA_IP_V4_SRC, CTA_IP_V6_SRC];
 
-    let protocol = find(original, CTA_TUPLE_PROTO)?;
+    let protocol = attribute(original, CTA_TUPLE_PROTO)?;
     Some(Connection {
-        protocol: *find(protocol, 1)?.first()?,
+        protocol: *attribute(protocol, 1)?.first()?,
         source: addr(original, source)?,
         destination: addr(original, [CTA_IP_V4_DST, CTA_IP_V6_DST])?,
-        destination_port: find(protocol, 3)
+        destination_port: attribute(protocol, 3)
             .and_then(|b| b.first_chunk::<2>())
             .map_or(0, |b| u16::from_be_bytes(*b)),
         answers_from: addr(reply, source)?,

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use super::{
-    Message, NLM_F_CREATE, NLM_F_EXCL, NetlinkError, NetlinkSocket, Request, attributes, text_of,
-    u32_of,
+    Message, NLM_F_CREATE, NLM_F_EXCL, NetlinkError, NetlinkSocket, Request, attribute, attributes,
+    text_of, u32_of,
 };
 
 const RTM_NEWLINK: u16 = 16;
@@ -380,10 +380,7 @@ fn parse(message: &Message) -> Option<Link> {
 }
 
 fn parse_info(link: &mut Link, bytes: &[u8]) {
-    link.kind = attributes(bytes)
-        .find(|(kind, _)| *kind == IFLA_INFO_KIND)
-        .map(|(_, v)| text_of(v))
-        .unwrap_or_default();
+    link.kind = attribute(bytes, IFLA_INFO_KIND).map_or_else(String::new, text_of);
 
     if link.kind != "vxlan" {
         return;

@@ -6,9 +6,7 @@
 use std::net::IpAddr;
 
 use super::link::Mac;
-use super::{
-    NLM_F_CREATE, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attributes, u32_of,
-};
+use super::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attribute, u32_of};
 use crate::ip::{IpVersion, from_octets, octets};
 
 const RTM_NEWNEIGH: u16 = 28;
@@ -113,14 +111,8 @@ pub fn list(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<(IpAddr, Mac)>,
             return None;
         }
 
-        let addr = attributes(rest).find(|(kind, _)| *kind == NDA_DST)?.1;
-
-        let mac: Mac = attributes(rest)
-            .find(|(kind, _)| *kind == NDA_LLADDR)?
-            .1
-            .try_into()
-            .ok()?;
-
+        let addr = attribute(rest, NDA_DST)?;
+        let mac: Mac = attribute(rest, NDA_LLADDR)?.try_into().ok()?;
         Some((from_octets(addr)?, mac))
     };
 
@@ -147,13 +139,8 @@ pub fn list_forwarding(
             return None;
         }
 
-        let mac: Mac = attributes(rest)
-            .find(|(kind, _)| *kind == NDA_LLADDR)?
-            .1
-            .try_into()
-            .ok()?;
-
-        let peer = attributes(rest).find(|(kind, _)| *kind == NDA_DST)?.1;
+        let mac: Mac = attribute(rest, NDA_LLADDR)?.try_into().ok()?;
+        let peer = attribute(rest, NDA_DST)?;
         Some((mac, from_octets(peer)?))
     };
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::address::Route;
 use super::{
-    NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attributes,
+    NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attribute,
     u32_of,
 };
 use crate::ip::{IpVersion, from_octets, octets};
@@ -134,23 +134,18 @@ fn route_request(kind: u16, flags: u16, verb: &str, table: u32, route: Route) ->
     request
 }
 
-fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    let found = attributes(bytes).find(|(kind, _)| *kind == wanted);
-    found.map(|(_, value)| value)
-}
-
 fn parse_rule(version: IpVersion, body: &[u8]) -> Option<Entry> {
     let (head, rest) = body.split_at_checked(HEAD)?;
-    if head[0] != version.family() || find(rest, FRA_PROTOCOL)? != [PROTOCOL] {
+    if head[0] != version.family() || attribute(rest, FRA_PROTOCOL)? != [PROTOCOL] {
         return None;
     }
 
     Some(Entry::Rule(Rule {
         version,
-        priority: u32_of(find(rest, FRA_PRIORITY)?),
-        source: find(rest, FRA_SRC).and_then(from_octets),
-        mark: find(rest, FRA_FWMARK).map(u32_of),
-        table: u32_of(find(rest, FRA_TABLE)?),
+        priority: u32_of(attribute(rest, FRA_PRIORITY)?),
+        source: attribute(rest, FRA_SRC).and_then(from_octets),
+        mark: attribute(rest, FRA_FWMARK).map(u32_of),
+        table: u32_of(attribute(rest, FRA_TABLE)?),
     }))
 }
 
@@ -160,12 +155,12 @@ fn parse_route(version: IpVersion, body: &[u8]) -> Option<Entry> {
         return None;
     }
 
-    let destination = find(rest, RTA_DST).and_then(from_octets);
+    let destination = attribute(rest, RTA_DST).and_then(from_octets);
     let route = Route {
         destination: destination.unwrap_or(version.unspecified()),
         prefix_len: head[1],
-        gateway: find(rest, RTA_GATEWAY).and_then(from_octets),
-        link: u32_of(find(rest, RTA_OIF)?),
+        gateway: attribute(rest, RTA_GATEWAY).and_then(from_octets),
+        link: u32_of(attribute(rest, RTA_OIF)?),
     };
-    Some(Entry::Route(u32_of(find(rest, RTA_TABLE)?), route))
+    Some(Entry::Route(u32_of(attribute(rest, RTA_TABLE)?), route))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Message, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request,
-    attributes, text_of, u32_of,
+    attribute, text_of, u32_of,
 };
 
 const RTM_NEWQDISC: u16 = 36;
@@ -176,8 +176,4 @@ fn options_of<'a>(message: &'a Message, kind: &str) -> Option<&'a [u8]> {
     let all = message.body.get(HEADER_BYTES..)?;
     let is_of_kind = text_of(attribute(all, TCA_KIND)?) == kind;
     attribute(all, TCA_OPTIONS).filter(|_| is_of_kind)
-}
-
-fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(bytes).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::{NetlinkError, NetlinkSocket, Request, attributes};
+use super::{NetlinkError, NetlinkSocket, Request, attribute, attributes};
 
 const GENL_ID_CTRL: u16 = 16;
 const CTRL_CMD_GETFAMILY: u8 = 3;
@@ -79,7 +79,7 @@ impl WireGuard {
             other => other?,
         };
 
-        let family = field(after_header(&message.body), CTRL_ATTR_FAMILY_ID);
+        let family = attribute(after_header(&message.body), CTRL_ATTR_FAMILY_ID);
         Ok(family.map(u16_of).map(|family| Self { family, name }))
     }
 
@@ -170,10 +170,6 @@ fn after_header(body: &[u8]) -> &[u8] {
     body.get(4..).unwrap_or_default()
 }
 
-fn field(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(bytes).find_map(|(kind, value)| (kind == wanted).then_some(value))
-}
-
 fn u16_of(bytes: &[u8]) -> u16 {
     bytes.first_chunk().map_or(0, |b| u16::from_ne_bytes(*b))
 }
@@ -221,12 +217,15 @@ fn parse(device: &mut Device, bytes: &[u8]) {
 }
 
 fn parse_peer(device: &mut Device, bytes: &[u8]) {
-    let Some(Ok(key)) = field(bytes, WGPEER_A_PUBLIC_KEY).map(Key::try_from) else {
+    let Some(Ok(key)) = attribute(bytes, WGPEER_A_PUBLIC_KEY).map(Key::try_from) else {
         return;
     };
     let network = |(_, bytes)| {
-        let address = parse_address(field(bytes, WGALLOWEDIP_A_IPADDR)?)?;
-        Some((address, *field(bytes, WGALLOWEDIP_A_CIDR_MASK)?.first()?))
+        let address = parse_address(attribute(bytes, WGALLOWEDIP_A_IPADDR)?)?;
+        Some((
+            address,
+            *attribute(bytes, WGALLOWEDIP_A_CIDR_MASK)?.first()?,
+        ))
     };
 
     let peer = device.peers.entry(key).or_default();

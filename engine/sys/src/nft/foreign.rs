@@ -22,7 +22,7 @@ use super::expression::interface_bytes;
 use super::{Table, wire};
 use crate::ip::IpVersion;
 use crate::netlink::{
-    NLM_F_APPEND, NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attributes, text_of, u32_of,
+    NLM_F_APPEND, NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attribute, text_of, u32_of,
 };
 
 const HOOK_FORWARD: u32 = 2;
@@ -287,9 +287,9 @@ pub fn table_handle(socket: &mut NetlinkSocket, name: &str) -> Result<Option<u64
         answer => answer?,
     };
 
-    let handle = attributes(answer.body.get(4..).unwrap_or(&[])).find(|(kind, _)| *kind == 4);
+    let handle = attribute(answer.body.get(4..).unwrap_or(&[]), 4);
     Ok(handle
-        .and_then(|(_, value)| value.first_chunk::<8>())
+        .and_then(|value| value.first_chunk::<8>())
         .map(|bytes| u64::from_be_bytes(*bytes)))
 }
 
@@ -364,9 +364,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(ChainRef, bool
             let find = |wanted| attribute(body, wanted);
 
             let Some(hook) = find(4) else { continue };
-            let number = attributes(hook)
-                .find(|(kind, _)| *kind == 1)
-                .map(|(_, value)| be32(value));
+            let number = attribute(hook, 1).map(be32);
             let policy = find(5).map(be32);
             if number == Some(HOOK_FORWARD) {
                 let text = |kind| find(kind).map(text_of).unwrap_or_default();
@@ -415,10 +413,6 @@ fn rules_of(socket: &mut NetlinkSocket, found: &ChainRef) -> Result<Vec<Listed>,
     }
 
     Ok(rules)
-}
-
-fn attribute(data: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(data).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
 fn remove_rule(found: &ChainRef, handle: u64) -> Request {

@@ -8,7 +8,7 @@ use super::difference::{difference, replace};
 use super::foreign::Accepted;
 use super::wire::{self, TableId};
 use crate::ip::IpVersion;
-use crate::netlink::{NetlinkError, NetlinkSocket, Request, attributes, text_of};
+use crate::netlink::{NetlinkError, NetlinkSocket, Request, attribute, attributes, text_of};
 
 const ATTEMPTS: usize = 20;
 
@@ -257,9 +257,9 @@ impl Table {
         );
 
         let answer = self.socket.get(&request)?;
-        let id = attributes(answer.body.get(4..).unwrap_or(&[])).find(|(kind, _)| *kind == 1);
+        let id = attribute(answer.body.get(4..).unwrap_or(&[]), 1);
         Ok(id
-            .and_then(|(_, value)| value.first_chunk::<4>())
+            .and_then(|value| value.first_chunk::<4>())
             .map_or(0, |bytes| u32::from_be_bytes(*bytes)))
     }
 
@@ -298,11 +298,7 @@ impl Table {
 
         for message in listed {
             let body = message.body.get(4..).unwrap_or(&[]);
-            let find = |wanted| {
-                attributes(body)
-                    .find(|(kind, _)| *kind == wanted)
-                    .map(|(_, value)| text_of(value))
-            };
+            let find = |wanted| attribute(body, wanted).map(text_of);
 
             if find(1).as_deref() == Some(self.name.as_str()) {
                 sum = sum.wrapping_add(hash(body));
@@ -331,9 +327,7 @@ impl Table {
         let mut sum = 0u64;
         for message in self.socket.dump(request)? {
             let body = message.body.get(4..).unwrap_or(&[]);
-            let table = attributes(body)
-                .find(|(kind, _)| *kind == 1)
-                .map(|(_, value)| text_of(value));
+            let table = attribute(body, 1).map(text_of);
             if table.as_deref() == Some(self.name.as_str()) {
                 sum = if ordered { sum.rotate_left(5) } else { sum }.wrapping_add(hash(body));
             }
