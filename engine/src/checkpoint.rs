@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{create_private_dir, remove_tree};
 use shoal_engine_sys::{namespace, proc};
+use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use crate::container::instance::Container;
@@ -111,10 +111,7 @@ pub(crate) async fn create(
         id: container.id.clone(),
         name,
     };
-    let dumped = tokio::task::spawn_blocking(move || order.carry_out())
-        .await
-        .map_err(|error| Failure::internal(&error))
-        .and_then(|dumped| dumped);
+    let dumped = blocking::try_run(move || order.carry_out()).await;
     if let Err(failure) = dumped {
         if asked.exit
             && let Err(refusal) = transition::apply(inner, container, Input::StopWithdrawn).await

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::spec::Protocol;
@@ -243,8 +244,7 @@ impl Containers {
     ) -> Result<Vec<CheckpointSummary>, Failure> {
         let container = self.inner.containers.find(id)?;
         let folder = folder.to_owned();
-        let listed = tokio::task::spawn_blocking(move || checkpoint::list(&container, &folder));
-        listed.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || checkpoint::list(&container, &folder)).await
     }
 
     /// Removes a checkpoint of the container from `folder`; if `folder` is empty, from the
@@ -258,10 +258,7 @@ impl Containers {
         let container = self.inner.containers.find(id)?;
         let checkpoint = checkpoint.to_owned();
         let folder = folder.to_owned();
-        let removed = tokio::task::spawn_blocking(move || {
-            checkpoint::remove(&container, &checkpoint, &folder)
-        });
-        removed.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || checkpoint::remove(&container, &checkpoint, &folder)).await
     }
 
     /// Stops the container: sends its stop signal, waits for its grace period, then sends SIGKILL.

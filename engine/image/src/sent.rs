@@ -16,12 +16,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::bridge;
 use crate::digest::Digest;
 use crate::reference::Reference;
-use crate::store::{ImageStore, blocking};
+use crate::store::ImageStore;
 use crate::types::{ByteStream, ImageRecord};
 
 /// The domain in the names of all sent images.
@@ -101,7 +102,7 @@ impl ImageStore {
         let stack = stack.to_owned();
         let name = name.to_owned();
         let archive = bridge::Source::new(archive);
-        blocking(move || receive::receive(&store, &stack, &name, archive)).await
+        blocking::try_run(move || receive::receive(&store, &stack, &name, archive)).await
     }
 
     /// Returns the intact layers of the images that were sent for a stack.
@@ -134,6 +135,6 @@ impl ImageStore {
     /// Fails if the catalog cannot be written.
     pub async fn remove_expired(&self, needed: Vec<String>) -> Result<Vec<String>, Failure> {
         let inner = Arc::clone(self.inner());
-        blocking(move || expiry::remove_expired(&inner, &needed)).await
+        blocking::try_run(move || expiry::remove_expired(&inner, &needed)).await
     }
 }

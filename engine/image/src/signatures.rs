@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{Directory, replace_file};
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_signature::Signature;
 
@@ -17,7 +18,7 @@ use crate::folders::{open_or_make, remove_leftover};
 use crate::inner::Inner;
 use crate::manifests::Manifests;
 use crate::reference::Reference;
-use crate::store::{ImageStore, blocking};
+use crate::store::ImageStore;
 
 /// Number of signatures that a node keeps for one digest. Further ones replace the oldest.
 pub const MAX_SIGNATURES: usize = 64;
@@ -108,7 +109,7 @@ impl ImageStore {
         }
 
         let unreadable = |error| failed("cannot read the signatures of an image", &error);
-        blocking(move || inner.signatures.read(&digest).map_err(unreadable)).await
+        blocking::try_run(move || inner.signatures.read(&digest).map_err(unreadable)).await
     }
 
     /// Stores signatures if this node has the manifest or index, and returns whether it has.
@@ -121,7 +122,7 @@ impl ImageStore {
         new: Vec<Signature>,
     ) -> Result<bool, Failure> {
         let inner = Arc::clone(self.inner());
-        blocking(move || add(&inner, digest, new)).await
+        blocking::try_run(move || add(&inner, digest, new)).await
     }
 
     /// Returns each `NAME@DIGEST` whose stored manifest or index leads to the configuration of an image. Only the

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_model::{
     Filters, ImageConfig, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageListOptions,
     ImageSummary, ImagesPruneReport, ProgressMessage,
@@ -49,15 +50,6 @@ impl std::fmt::Debug for ImageStore {
             .field("root", &self.inner.options.root)
             .finish_non_exhaustive()
     }
-}
-
-/// Runs blocking work on a thread of the runtime's blocking pool.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(Failure::internal(&error)))
 }
 
 impl ImageStore {
@@ -527,7 +519,7 @@ impl ImageStore {
     ) -> Result<Digest, Failure> {
         let inner = Arc::clone(&self.inner);
         let source = bridge::Source::new(source);
-        blocking(move || import::import(&inner, source, &request)).await
+        blocking::try_run(move || import::import(&inner, source, &request)).await
     }
 
     /// Checks the name of an image to be committed, and applies Dockerfile instructions to its
@@ -587,7 +579,8 @@ impl ImageStore {
     ) -> Result<ByteStream, Failure> {
         let (inner, names) = (Arc::clone(&self.inner), names.to_vec());
         let platform = platform.cloned();
-        let selecting = blocking(move || save::Selection::new(&inner, &names, platform.as_ref()));
+        let selecting =
+            blocking::try_run(move || save::Selection::new(&inner, &names, platform.as_ref()));
         Ok(self.write(selecting.await?))
     }
 
@@ -646,7 +639,7 @@ impl ImageStore {
         let source = source.to_owned();
         let repository = repository.to_owned();
         let tag = tag.to_owned();
-        blocking(move || import::tag(&inner, &source, &repository, &tag)).await
+        blocking::try_run(move || import::tag(&inner, &source, &repository, &tag)).await
     }
 
     /// Removes a name from an image, and deletes the image when its last name is removed.
@@ -675,7 +668,7 @@ impl ImageStore {
         let name = name.to_owned();
         let platforms = platforms.to_vec();
         let remove = move || prune::remove(&inner, &name, options, &platforms);
-        Ok(blocking(remove).await?.items)
+        Ok(blocking::try_run(remove).await?.items)
     }
 
     /// Notes that a container begins or ends to use an image. Does nothing if this was noted less than a
@@ -754,7 +747,7 @@ impl ImageStore {
     pub async fn prune(&self, filters: &Filters) -> Result<ImagesPruneReport, Failure> {
         let inner = Arc::clone(&self.inner);
         let filters = filters.clone();
-        blocking(move || prune::prune(&inner, &filters)).await
+        blocking::try_run(move || prune::prune(&inner, &filters)).await
     }
 
     /// Returns a view of the files of some layers, which start with the lowest. Nobody may change the files.

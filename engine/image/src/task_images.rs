@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
@@ -12,7 +13,7 @@ use crate::inner::Inner;
 use crate::prune::{protected, remove_by};
 use crate::reference::Reference;
 use crate::remove::remove;
-use crate::store::{ImageStore, blocking};
+use crate::store::ImageStore;
 use crate::types::ImageRemoveOptions;
 
 /// An image of past tasks that nothing on this node needs.
@@ -41,7 +42,7 @@ impl ImageStore {
     /// Fails if the catalog cannot be written.
     pub async fn remove_task_image(&self, image: TaskImage) -> Result<Option<u64>, Failure> {
         let inner = Arc::clone(self.inner());
-        blocking(move || remove_unchanged(&inner, &image)).await
+        blocking::try_run(move || remove_unchanged(&inner, &image)).await
     }
 
     /// Notes that a user has asked for an image, so that it stays even if it was first fetched for a task.
@@ -61,7 +62,7 @@ impl ImageStore {
             }
             Ok(())
         };
-        blocking(move || inner.change(unmark)).await
+        blocking::try_run(move || inner.change(unmark)).await
     }
 }
 

@@ -5,6 +5,7 @@
 use shoal_image::oci::{Descriptor, Node};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 
 use crate::peers::offers::Answer;
@@ -31,8 +32,7 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
     let (images, digest) = (shared.images.clone(), manifest.digest);
     // Other nodes can get the other platforms of a pulled index, at the latest when its registry is back.
     let is_pulled = !images.is_own(&reference) && images.pulled_index(&reference) == Some(digest);
-    let pin = tokio::task::spawn_blocking(move || images.pin_digest(&reference, digest));
-    pin.await.map_err(|error| Failure::internal(&error))??;
+    blocking::try_run(move || images.pin_digest(&reference, digest)).await?;
     let size = manifest.bytes.len() as u64;
     let mut platforms = vec![Platform {
         os: image.os,

@@ -9,6 +9,7 @@ use shoal_image::packed::PulledImage;
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Damage, Depth, ProgressStream};
+use shoal_kit::blocking;
 use shoal_model::ProgressMessage;
 use shoal_proto::error::Failure;
 
@@ -201,8 +202,7 @@ async fn add_name(operation: &Operation, reference: &Reference) -> Result<(), Fa
         let id = images.resolve(&reference.familiar())?.id;
         images.add_reference(&reference, &id)
     };
-    let added = tokio::task::spawn_blocking(add).await;
-    added.map_err(|error| Failure::internal(&error))?
+    blocking::try_run(add).await
 }
 
 /// Warns if a registry without an image for the wanted platform has sent another one.
@@ -295,7 +295,7 @@ async fn download(
     let images = shared.images.clone();
     let is_from_registry = operation.repository()?.endpoint().role == Role::Registry;
     let digest = new.target.digest;
-    let added = tokio::task::spawn_blocking(move || {
+    blocking::try_run(move || {
         content.push(images.content().put(&new.target.bytes)?);
         for manifest in &new.manifests {
             content.push(images.content().put(&manifest.bytes)?);
@@ -309,8 +309,8 @@ async fn download(
             is_from_registry,
             is_for_tasks,
         })
-    });
-    added.await.map_err(|error| Failure::internal(&error))??;
+    })
+    .await?;
 
     if !new.signatures.is_empty() {
         shared.images.add_signatures(digest, new.signatures).await?;

@@ -9,6 +9,7 @@ use shoal_image::packed::{Excerpt, PackedBlob, PackedImage, Scope};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ProgressStream};
+use shoal_kit::blocking;
 use shoal_model::{ProgressMessage, PushResult};
 use shoal_proto::error::Failure;
 use tokio::sync::mpsc;
@@ -143,9 +144,7 @@ impl Push<'_> {
         }
         // A platform that the user has picked may be another image than the one that has the name.
         if packed.blobs.iter().any(|blob| blob.descriptor.digest == id) {
-            tokio::task::spawn_blocking(move || images.add_reference(&pushed, &id))
-                .await
-                .map_err(|error| Failure::internal(&error))??;
+            blocking::try_run(move || images.add_reference(&pushed, &id)).await?;
         }
         self.operation.shared.images.tell_transfer("push", self.tag);
         self.put_signatures(packed).await?;

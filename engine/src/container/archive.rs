@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use shoal_engine_sys::fs::{self, Directory};
+use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::file_access::{self, ContainerFiles};
@@ -88,7 +89,7 @@ pub(crate) async fn path_stat(
     let path = AskedPath::new(path)?;
     let files = file_access::open(inner, container, path.absolute()).await?;
     let named = named.to_owned();
-    blocking(move || find(&files, &path, &named).map(|(stat, _)| stat)).await
+    blocking::try_run(move || find(&files, &path, &named).map(|(stat, _)| stat)).await
 }
 
 fn find(
@@ -115,7 +116,7 @@ pub(crate) async fn archive(
     let path = AskedPath::new(path)?;
     let files = file_access::open(inner, container, path.absolute()).await?;
     let named = named.to_owned();
-    let (files, path, stat, handle) = blocking(move || {
+    let (files, path, stat, handle) = blocking::try_run(move || {
         let (stat, handle) = find(&files, &path, &named)?;
         files.check_mounted(path.absolute())?;
         Ok((files, path, stat, handle))
@@ -171,7 +172,7 @@ pub(crate) async fn extract(
     let named = named.to_owned();
     let source = Source::new(source);
     let map = inner.snapshots.id_map(&container.id);
-    blocking(move || {
+    blocking::try_run(move || {
         let _turn = turn;
         let target = path::resolve(files.root(), path.relative())
             .map_err(|error| lookup_failed(&error, &path, &named))?;
@@ -259,14 +260,6 @@ fn owner(root: &Directory, record: &Record) -> Result<Option<(u32, u32)>, Failur
     let found = user::resolve(root, &record.config.user, &[]);
     let found = found.map_err(|error| Failure::invalid(shoal_proto::error::chain(&error)))?;
     Ok(Some((found.uid, found.gid)))
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(Failure::internal(&error)))
 }
 
 /// Runs `work` on a blocking thread, and returns a stream with the bytes that `work` writes. If the

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 
 use super::instance::Container;
@@ -88,8 +89,7 @@ async fn store(
     let _reading = container.file_users.read().await;
     check_phase(container)?;
     let images = inner.images.clone();
-    let made = tokio::task::spawn_blocking(move || images.commit(&new)).await;
-    made.unwrap_or_else(|error| Err(Failure::internal(&error)))
+    blocking::try_run(move || images.commit(&new)).await
 }
 
 fn check_phase(container: &Container) -> Result<(), Failure> {

@@ -117,11 +117,7 @@ pub(crate) async fn open(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(Ok(done)) => Ok(done),
-        Ok(Err(error)) => Err(Failure::internal(&error)),
-        Err(error) => Err(Failure::internal(&error)),
-    }
+    shoal_kit::blocking::try_run(|| work().map_err(|error| Failure::internal(&error))).await
 }
 
 impl Reader {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
@@ -55,8 +56,7 @@ enum ShimCondition {
 /// Restores all containers.
 pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let reader = Arc::clone(inner);
-    let records = tokio::task::spawn_blocking(move || read_records(&reader)).await;
-    let records = records.map_err(|error| Failure::internal(&error))??;
+    let records = blocking::try_run(move || read_records(&reader)).await?;
     for mut record in records {
         for mount in &mut record.mounts {
             super::mounts::docker_paths::follow(&inner.options, mount);

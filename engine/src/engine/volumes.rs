@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 
 use super::Inner;
@@ -28,9 +29,7 @@ impl Volumes {
         work: impl FnOnce(&Inner) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let inner = Arc::clone(&self.inner);
-        tokio::task::spawn_blocking(move || work(&inner))
-            .await
-            .map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || work(&inner)).await
     }
 
     /// Returns the names of all drivers: `local` and the installed plugins.

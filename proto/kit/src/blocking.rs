@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use shoal_proto::error::Failure;
 use tokio::task::JoinError;
 
 static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
@@ -64,6 +65,13 @@ pub async fn run<T: Send + 'static>(
         result
     });
     working.await
+}
+
+/// Runs work that blocks its thread and can fail. A panic becomes an internal failure.
+pub async fn try_run<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    run(work).await.map_err(|error| Failure::internal(&error))?
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::{AnyReference, Reference};
 use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry};
+use shoal_kit::blocking;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
@@ -347,8 +348,7 @@ impl Pulls {
     async fn add_tag_of(&self, name: &str) -> Result<(), Failure> {
         let images = self.engine.images().clone();
         let exact = Reference::parse(name).map_err(|error| Failure::invalid(error.to_string()))?;
-        let tag = tokio::task::spawn_blocking(move || images.add_tag_of(&exact));
-        tag.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || images.add_tag_of(&exact)).await
     }
 
     /// Returns the nodes that can send an image.

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
+use shoal_kit::blocking;
 use shoal_manager::LocalTags;
 use shoal_proto::error::Failure;
 use shoal_proto::wire::{TagOrigin, TaggedImage};
@@ -31,8 +32,7 @@ impl LocalTags for EngineTags {
             let tag = Reference::parse(tag).map_err(|error| Failure::invalid(error.to_string()))?;
             let images = self.0.images().clone();
             let retire = move || images.retire_tag(&tag.for_lookup(), age);
-            let retired = tokio::task::spawn_blocking(retire).await;
-            retired.map_err(|error| Failure::internal(&error))?
+            blocking::try_run(retire).await
         }
         .boxed()
     }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shoal_engine_sys::fs;
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,7 +41,7 @@ impl Default for CacheRules {
 /// Fails if the disk cannot be read.
 pub async fn usage(services: &Arc<Services>) -> Result<Vec<Usage>, BuildError> {
     let services = Arc::clone(services);
-    blocking(move || Ok(list(&services))).await
+    Ok(blocking::try_run(move || Ok(list(&services))).await?)
 }
 
 /// Deletes entries, and returns them.
@@ -52,7 +53,7 @@ pub async fn prune(
     request: PruneRequest,
 ) -> Result<Vec<Usage>, BuildError> {
     let services = Arc::clone(services);
-    blocking(move || delete(&services, &request)).await
+    Ok(blocking::try_run(move || delete(&services, &request)).await?)
 }
 
 /// Returns the entries whose deletion frees space, in the order of a prune. Returns none if the cache must not
@@ -67,7 +68,8 @@ pub async fn dispensable(services: &Arc<Services>) -> Result<Vec<Usage>, BuildEr
 
     let services = Arc::clone(services);
     let now = services.options.clock.now();
-    blocking(move || Ok(plan(list(&services), &PruneRequest::default(), now, 0))).await
+    let planning = move || Ok(plan(list(&services), &PruneRequest::default(), now, 0));
+    Ok(blocking::try_run(planning).await?)
 }
 
 /// Deletes an entry unless a build uses it by now. Returns whether it was deleted.
@@ -76,14 +78,7 @@ pub async fn dispensable(services: &Arc<Services>) -> Result<Vec<Usage>, BuildEr
 /// Fails if the disk cannot be written.
 pub async fn remove(services: &Arc<Services>, entry: Usage) -> Result<bool, BuildError> {
     let services = Arc::clone(services);
-    blocking(move || delete_one(&services, &entry)).await
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, BuildError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    Ok(done.map_err(|error| Failure::internal(&error))??)
+    Ok(blocking::try_run(move || delete_one(&services, &entry)).await?)
 }
 
 fn list(services: &Services) -> Vec<Usage> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use shoal_engine::image::ImageRemoveOptions;
 use shoal_engine::image::reference::Reference;
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_proto::image::{CopyState, ImageAssignments, ImageReport, KeptImage};
 use tokio::time::Instant;
@@ -143,8 +144,7 @@ impl<'a> Keeper<'a> {
             return Ok(());
         };
         let images = self.copies.engine.images().clone();
-        let pinning = tokio::task::spawn_blocking(move || images.pin_digest(&tag, digest));
-        pinning.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || images.pin_digest(&tag, digest)).await
     }
 
     /// Deletes old copies, so that deployments do not fill the disk. Images with a tag or a container stay.

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use shoal_buildkit::pb;
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_image::Workspace;
+use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::cache::Description;
@@ -238,7 +239,7 @@ impl Fetch for Commit {
             // No repository has a file that is named after its own commit.
             let checkout = format!(".checkout-{}", self.commit);
             let name = checkout.clone();
-            let (workspace, path) = blocking(move || {
+            let (workspace, path) = blocking::try_run(move || {
                 let mut workspace = Workspace::new(&images, &[])?;
                 let made = workspace.root()?.make_path(Path::new(&name), 0o755);
                 let path = made.and_then(|made| fs::real_path(&made));
@@ -248,7 +249,7 @@ impl Fetch for Commit {
             let time = self.check_out(&git, &path).await?;
             let (folder, keeps_git) = (source.address.folder.clone(), source.keeps_git);
             let shown = source.address.shown();
-            blocking(move || {
+            let tree = blocking::try_run(move || {
                 let mut workspace = workspace;
                 let root = workspace.root()?;
                 let arranged = arrange(root, OsStr::new(&checkout), &folder);
@@ -266,7 +267,8 @@ impl Fetch for Commit {
                     .map(std::sync::Arc::new)
                     .collect())
             })
-            .await
+            .await?;
+            Ok(tree)
         })
     }
 
@@ -285,13 +287,6 @@ impl Fetch for Commit {
 fn cannot_store(error: &io::Error) -> Failure {
     let text = format!("cannot store the files of a repository: {error}");
     Failure::new(ErrorKind::Internal, text)
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, BuildError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    Ok(done.map_err(|error| Failure::internal(&error))??)
 }
 
 /// Moves the files of `folder` from the checkout to the root directory, and removes the rest.

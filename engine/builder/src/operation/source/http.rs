@@ -24,6 +24,7 @@ use shoal_engine_sys::fs;
 use shoal_image::Digest;
 use shoal_image::Workspace;
 use shoal_image::digest::Hasher;
+use shoal_kit::blocking;
 use shoal_proto::error::{Failure, chain};
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
@@ -228,7 +229,7 @@ impl HttpSource {
         let time = modified(answer.headers());
         let images = context.services.images.clone();
         let target = name.clone();
-        let (workspace, file) = blocking(move || {
+        let (workspace, file) = blocking::try_run(move || {
             let mut workspace = Workspace::new(&images, &[])?;
             let file = workspace.root()?.create_file(OsStr::new(&target), 0o600);
             Ok((workspace, file.map_err(|error| cannot_store(&error))?))
@@ -274,7 +275,7 @@ impl HttpSource {
         );
         let file = output.into_std().await;
         let (mode, (uid, gid)) = (self.mode, self.owner);
-        let tree = blocking(move || {
+        let tree = blocking::try_run(move || {
             let mut workspace = workspace;
             let set = || -> io::Result<()> {
                 // A change of the owner removes special bits of the mode.
@@ -389,13 +390,6 @@ fn modified(headers: &HeaderMap) -> i64 {
 
 fn cannot_store(error: &io::Error) -> Failure {
     Failure::unavailable(format!("cannot store a download: {error}"))
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, BuildError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    Ok(done.map_err(|error| Failure::internal(&error))??)
 }
 
 impl Source for HttpSource {
