@@ -55,12 +55,15 @@ impl BufRead for Source {
 
 impl Read for Source {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let available = self.fill_buf()?;
-        let length = available.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&available[..length]);
-        self.consume(length);
-        Ok(length)
+        copy_out(self, buffer)
     }
+}
+
+/// Implements [`Read::read`] for a reader that has its own buffer.
+pub(crate) fn copy_out(source: &mut impl BufRead, buffer: &mut [u8]) -> io::Result<usize> {
+    let length = source.fill_buf()?.read(buffer)?;
+    source.consume(length);
+    Ok(length)
 }
 
 /// Writer that sends the bytes of a blocking thread to an async stream. Writing fails with a broken

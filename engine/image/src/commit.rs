@@ -1,6 +1,6 @@
 //! Creates images from the changes of containers, for `docker commit`.
 
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader};
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
@@ -70,7 +70,8 @@ pub(super) fn commit(
         pins.push(inner.layers.pin(layer).ok_or(LayerError::Missing(*layer))?);
     }
 
-    pins.extend(changed_layer(inner, &request.container)?);
+    let pack = |output: &mut _| inner.snapshots.write_layer(&request.container, output);
+    pins.extend(store_changes(inner, pack)?);
     let layers: Vec<_> = pins.iter().map(|pin| pin.record().digest).collect();
 
     let base = inner
@@ -128,16 +129,14 @@ pub(super) fn commit(
     Ok((id, name))
 }
 
-/// Stores the container's changes as a layer. Returns `None` if the container has not changed any
-/// files.
-fn changed_layer(inner: &Arc<Inner>, container: &str) -> Result<Option<LayerPin>, Failure> {
+/// Stores the archive that `pack` writes as a layer. Returns `None` if `pack` returns that no file has changed.
+pub(crate) fn store_changes(
+    inner: &Inner,
+    pack: impl FnOnce(&mut io::PipeWriter) -> Result<bool, Failure> + Send,
+) -> Result<Option<LayerPin>, Failure> {
     let (reader, mut writer) = io::pipe().map_err(|error| Failure::internal(&error))?;
     std::thread::scope(|scope| {
-        let packing = scope.spawn(move || {
-            let packed = inner.snapshots.write_layer(container, &mut writer);
-            writer.flush().map_err(|error| Failure::internal(&error))?;
-            packed
-        });
+        let packing = scope.spawn(move || pack(&mut writer));
         let added = inner.layers.add(BufReader::new(reader), None);
         // The store may accept a truncated archive. The layer is therefore valid only if the
         // packing thread has succeeded as well.

@@ -25,6 +25,7 @@ use super::layer::stream::{Compression, decoder, peek};
 use super::platform::Platform;
 use super::reference::Reference;
 use super::tar::{EntryKind, NoTap, TarEntry, TarError, TarReader, looks_like_tar};
+use crate::bridge::copy_out;
 use shoal_model::{ProgressDetail, ProgressMessage};
 
 mod plan;
@@ -385,14 +386,6 @@ impl<R: BufRead> Read for Content<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         copy_out(self, buffer)
     }
-}
-
-fn copy_out(source: &mut impl BufRead, buffer: &mut [u8]) -> io::Result<usize> {
-    let available = source.fill_buf()?;
-    let length = available.len().min(buffer.len());
-    buffer[..length].copy_from_slice(&available[..length]);
-    source.consume(length);
-    Ok(length)
 }
 
 /// Stores the bytes that are read from a compressed source.

@@ -9,7 +9,7 @@
 //!   compares it with them.
 
 use std::ffi::OsStr;
-use std::io::{self, BufReader, Write};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use shoal_model::rootfs::{RootfsKind, RootfsMount};
 use shoal_proto::error::Failure;
 
 use crate::ImageStore;
+use crate::commit::store_changes;
 use crate::digest::Digest;
 use crate::failure::failed;
 use crate::inner::Inner;
@@ -329,28 +330,12 @@ impl Workspace {
             return Ok(None);
         };
         let with_init = copied == Copied::LayersAndInit;
-        let (reader, mut writer) = io::pipe().map_err(|error| Failure::internal(&error))?;
         let path = self.staged.path().join(ROOT);
         let root = Directory::open(&path).map_err(|error| Failure::internal(&error))?;
-        std::thread::scope(|scope| {
-            let packing = scope.spawn(move || {
-                let snapshots = &self.inner.snapshots;
-                let map = self.id_map.as_ref();
-                let packed =
-                    snapshots.write_changes(&root, &self.layers, with_init, map, &mut writer);
-                writer.flush().map_err(|error| Failure::internal(&error))?;
-                packed
-            });
-            let added = self.inner.layers.add(BufReader::new(reader), None);
-            let packed = packing
-                .join()
-                .unwrap_or_else(|_| Err(Failure::internal(&io::Error::other("packing failed"))));
-            match (packed, added) {
-                (Ok(false), _) => Ok(None),
-                (Ok(true), added) => Ok(Some(added?)),
-                (Err(_), Err(error)) => Err(error.into()),
-                (Err(failure), Ok(_)) => Err(failure),
-            }
+        store_changes(&self.inner, |output| {
+            let snapshots = &self.inner.snapshots;
+            let map = self.id_map.as_ref();
+            snapshots.write_changes(&root, &self.layers, with_init, map, output)
         })
     }
 }

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::bridge::copy_out;
+
 /// Number of bytes that one read takes from the file.
 const CHUNK: usize = 256 * 1024;
 
@@ -129,10 +131,6 @@ impl BufRead for Follower {
 
 impl Read for Follower {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let available = self.fill_buf()?;
-        let length = available.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&available[..length]);
-        self.consume(length);
-        Ok(length)
+        copy_out(self, buffer)
     }
 }
