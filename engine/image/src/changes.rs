@@ -149,24 +149,8 @@ fn set_variable(config: &mut ImageConfig, name: &str, value: &str) -> Result<(),
 
 /// Returns the new working directory. A relative path is appended to the current directory.
 fn workdir(current: &str, path: &str) -> String {
-    let whole = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("{current}/{path}")
-    };
-
-    let mut parts: Vec<&str> = Vec::new();
-    for part in whole.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
-            part => parts.push(part),
-        }
-    }
-
-    format!("/{}", parts.join("/"))
+    let base = if path.starts_with('/') { "" } else { current };
+    shoal_syntax::glob::clean(&format!("/{base}/{path}"))
 }
 
 #[cfg(test)]

@@ -349,7 +349,7 @@ model! {
         #[serde(skip_serializing_if = "super::is_zero")]
         pub size_bytes: i64,
         /// Permission bits of the root directory; 0 means 1777 (octal).
-        #[serde(skip_serializing_if = "super::is_zero_u32")]
+        #[serde(skip_serializing_if = "super::is_zero")]
         pub mode: u32,
         /// Mount options. Each option is a list of its name and, optionally, its value.
         #[serde(skip_serializing_if = "Option::is_none")]

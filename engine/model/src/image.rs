@@ -300,10 +300,10 @@ pub struct PushResult {
 #[serde(default)]
 pub struct ProgressDetail {
     /// Number of bytes transferred so far.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub current: u64,
     /// Total number of bytes.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub total: u64,
 }
 
@@ -311,11 +311,6 @@ pub struct ProgressDetail {
 #[serde(default)]
 pub struct ProgressError {
     pub message: String,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl ProgressMessage {

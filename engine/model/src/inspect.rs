@@ -261,7 +261,7 @@ model! {
         /// Port in the container.
         pub private_port: u16,
         /// Port on the host; 0 if the container port is not published.
-        #[serde(skip_serializing_if = "super::is_zero_u16")]
+        #[serde(skip_serializing_if = "super::is_zero")]
         pub public_port: u16,
         /// Protocol: `tcp`, `udp` or `sctp`.
         #[serde(rename = "Type")]

@@ -35,10 +35,10 @@ pub struct Stats {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PidsStats {
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub current: u64,
     /// Maximum number of processes; absent if there is no limit.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub limit: u64,
 }
 
@@ -82,10 +82,10 @@ pub struct BlkioEntry {
 pub struct CpuStats {
     pub cpu_usage: CpuUsage,
     /// CPU time that the whole host has used since its start, in nanoseconds.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub system_cpu_usage: u64,
     /// Number of CPUs of the host.
-    #[serde(skip_serializing_if = "is_zero_u32")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub online_cpus: u32,
     pub throttling_data: ThrottlingData,
 }
@@ -118,19 +118,19 @@ pub struct ThrottlingData {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryStats {
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub usage: u64,
     /// Highest usage so far; only available with cgroup v1.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub max_usage: u64,
     /// Values of the cgroup's `memory.stat` file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stats: BTreeMap<String, u64>,
     /// Number of times that the usage reached the limit; only available with cgroup v1.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub failcnt: u64,
     /// Memory limit, or the memory size of the host if the container has no limit.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "super::is_zero")]
     pub limit: u64,
 }
 
@@ -146,14 +146,4 @@ pub struct NetworkStats {
     pub tx_packets: u64,
     pub tx_errors: u64,
     pub tx_dropped: u64,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-fn is_zero_u32(number: &u32) -> bool {
-    *number == 0
 }

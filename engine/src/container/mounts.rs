@@ -7,8 +7,9 @@ mod typed;
 
 pub(super) use typed::check_source;
 
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
+use shoal_engine_sys::fs::clean_path;
 use shoal_proto::error::Failure;
 
 use super::record::{MountKind, MountRecord};
@@ -267,21 +268,6 @@ fn absolute(path: &str) -> Result<String, Failure> {
 pub fn clean(path: &str) -> String {
     let cleaned = clean_path(Path::new(path));
     cleaned.to_string_lossy().into_owned()
-}
-
-/// Does the same as [`clean`] for a path that may contain any bytes.
-pub fn clean_path(path: &Path) -> PathBuf {
-    let mut cleaned = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir => {
-                cleaned.pop();
-            }
-            _ => {}
-        }
-    }
-    cleaned
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use shoal_proto::time::Timestamp;
 use super::record::Record;
 use super::{Cache, Outputs, RecordId};
 use crate::Tree;
+use crate::progress::timestamp;
 
 /// A result of a step, a kept folder of a client, or a cache mount.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -40,21 +41,14 @@ impl From<Usage> for UsageRecord {
             in_use: usage.is_in_use,
             size: i64::try_from(usage.bytes).unwrap_or(i64::MAX),
             parent: usage.parents.first().cloned().unwrap_or_default(),
-            created_at: Some(wire_time(usage.created)),
-            last_used_at: Some(wire_time(usage.last_used)),
+            created_at: Some(timestamp(usage.created)),
+            last_used_at: Some(timestamp(usage.last_used)),
             usage_count: i64::try_from(usage.uses).unwrap_or(i64::MAX),
             description: usage.description,
             record_type: usage.kind,
             shared: usage.is_shared,
             parents: usage.parents,
         }
-    }
-}
-
-fn wire_time(time: Timestamp) -> prost_types::Timestamp {
-    prost_types::Timestamp {
-        seconds: time.0.div_euclid(1_000_000_000),
-        nanos: i32::try_from(time.0.rem_euclid(1_000_000_000)).unwrap_or(0),
     }
 }
 

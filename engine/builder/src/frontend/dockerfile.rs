@@ -13,6 +13,7 @@ use shoal_syntax::{parse, text};
 use super::host::BuildHost;
 use super::{Answer, AnswerTarget, RunImage, is_dockerfile_frontend, sbom};
 use crate::error::SourceLocation;
+use crate::operation::source::image::platform_of;
 use crate::{BuildError, Job, Services};
 
 /// Features that a client can demand in the option `frontend.caps`.
@@ -126,15 +127,6 @@ fn answer_target(target: Target) -> AnswerTarget {
         config: target.config.into(),
         metadata,
         attestations: target.sbom.map(sbom::attestations).unwrap_or_default(),
-    }
-}
-
-pub(super) fn platform_of(platform: &pb::Platform) -> Platform {
-    Platform {
-        architecture: platform.architecture.clone(),
-        os: platform.os.clone(),
-        os_version: platform.os_version.clone(),
-        variant: platform.variant.clone(),
     }
 }
 

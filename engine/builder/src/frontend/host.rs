@@ -1,7 +1,7 @@
 //! [`BuildHost`], which answers the questions of frontends with the images and results of this builder.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::control::Vertex;
 use shoal_buildkit::pb;
 use shoal_dockerfile::{Error, Host, ImageInfo, ImageRequest, Warning};
-use shoal_engine_sys::fs::Directory;
+use shoal_engine_sys::fs::{Directory, is_missing};
 use shoal_image::Digest;
 use shoal_proto::error::Failure;
 use tokio::sync::OnceCell;
 
-use super::dockerfile::{location, platform_of};
-use crate::operation::source::image::{self, FoundImage, ResolveMode};
+use super::dockerfile::location;
+use crate::operation::source::image::{self, FoundImage, ResolveMode, platform_of};
 use crate::operation::source::layout::{self, LayoutRequest};
 use crate::{BuildError, Job, Services, Tree};
 
@@ -238,10 +238,6 @@ fn read_all(
         files.push(Some(text));
     }
     Ok(files)
-}
-
-fn is_missing(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 fn failure(path: &str, error: &std::io::Error) -> BuildError {

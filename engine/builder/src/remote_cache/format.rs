@@ -64,14 +64,8 @@ pub(super) struct ChainLayer {
     /// Digest of the packed layer.
     pub(super) blob: Digest,
     /// Position of the layer below; negative for the lowest layer.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "shoal_model::is_zero")]
     pub(super) parent: i64,
-}
-
-// serde wants a reference.
-#[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_zero(number: &i64) -> bool {
-    *number == 0
 }
 
 /// What a step has made.

@@ -64,7 +64,7 @@ struct Stored {
     pinned: BTreeSet<String>,
     /// Number that rises whenever the whole catalog is written. Zero if a version of Shoal without the log
     /// has written it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "shoal_model::is_zero")]
     generation: u64,
     /// Boot ID of the machine at the time when the layers in `unsynced` were added.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -97,10 +97,6 @@ impl StoredImage {
             outline: Outline::of(image),
         }
     }
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 /// A line of the log: what a change has added to the catalog.

@@ -1,8 +1,9 @@
 //! The mounts of a container: dockerd's default mounts and the mounts that the user asks for.
 
-use std::path::{Component, Path};
+use std::path::Path;
 
 use oci_spec::runtime::{Mount, MountBuilder};
+use shoal_engine_sys::fs::clean_path;
 
 use super::{MountInput, MountKind, NamespaceMode, Propagation, Shm, SpecError, SpecInput};
 
@@ -44,7 +45,7 @@ pub(super) fn plan(input: &SpecInput) -> Result<Vec<Mount>, SpecError> {
     let asked: Vec<_> = input
         .mounts
         .iter()
-        .map(|asked| clean(&asked.destination))
+        .map(|asked| clean_path(&asked.destination))
         .collect();
     for mount in defaults(input)? {
         if !asked
@@ -154,7 +155,7 @@ fn defaults(input: &SpecInput) -> Result<Vec<Mount>, SpecError> {
 
 /// Checks and converts a mount that the user asks for.
 fn custom(input: &MountInput) -> Result<Mount, SpecError> {
-    let destination = clean(&input.destination);
+    let destination = clean_path(&input.destination);
     let refuse = |reason: &str| {
         Err(SpecError::Mount {
             destination: input.destination.clone(),
@@ -231,7 +232,7 @@ pub(crate) const REPLACEABLE_IN_PROC: &[&str] = &[
 fn may_be_in_proc(destination: &Path, kind: &MountKind) -> bool {
     match kind {
         MountKind::Bind { source, .. } if destination == Path::new("/proc") => {
-            clean(source) == Path::new("/proc")
+            clean_path(source) == Path::new("/proc")
         }
         MountKind::Bind { .. } => REPLACEABLE_IN_PROC
             .iter()
@@ -289,19 +290,4 @@ fn mount(
         .source(source)
         .options(options)
         .build()?)
-}
-
-/// Returns the path without `.`, `..` and double slashes.
-fn clean(path: &Path) -> std::path::PathBuf {
-    let mut clean = std::path::PathBuf::from("/");
-    for component in path.components() {
-        match component {
-            Component::Normal(name) => clean.push(name),
-            Component::ParentDir => {
-                clean.pop();
-            }
-            _ => {}
-        }
-    }
-    clean
 }

@@ -4,11 +4,10 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{Directory, ProcLinks};
+use shoal_engine_sys::fs::{Directory, ProcLinks, clean_path};
 use shoal_proto::error::Failure;
 
 use super::as_path;
-use crate::container::mounts::clean_path;
 
 const ELOOP: i32 = rustix::io::Errno::LOOP.raw_os_error();
 

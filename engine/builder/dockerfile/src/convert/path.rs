@@ -2,17 +2,7 @@
 
 /// Removes `.`, `..` and double slashes. The result begins with a slash.
 pub(super) fn clean(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
+    shoal_syntax::glob::clean(&format!("/{path}"))
 }
 
 /// Returns the last part of a path.
