@@ -88,48 +88,6 @@ impl Limits {
         self
     }
 
-    /// Returns the limits after an update. Limits that `update` sets replace the current ones.
-    #[must_use]
-    pub fn updated(&self, update: &Self) -> Self {
-        macro_rules! over {
-            ($($field:ident),*) => { Self {
-                $($field: update.$field.clone().or_else(|| self.$field.clone()),)*
-                oom_kill_disable: self.oom_kill_disable || update.oom_kill_disable,
-                blkio_weight_devices: or(&update.blkio_weight_devices, &self.blkio_weight_devices),
-                read_bytes_per_second: or(
-                    &update.read_bytes_per_second,
-                    &self.read_bytes_per_second,
-                ),
-                write_bytes_per_second: or(
-                    &update.write_bytes_per_second,
-                    &self.write_bytes_per_second,
-                ),
-                reads_per_second: or(&update.reads_per_second, &self.reads_per_second),
-                writes_per_second: or(&update.writes_per_second, &self.writes_per_second),
-                huge_pages: if update.huge_pages.is_empty() {
-                    self.huge_pages.clone()
-                } else {
-                    update.huge_pages.clone()
-                },
-            } };
-        }
-        over!(
-            cpu_quota_us,
-            cpu_period_us,
-            cpu_shares,
-            cpuset_cpus,
-            cpuset_mems,
-            cpu_realtime_period_us,
-            cpu_realtime_runtime_us,
-            memory_bytes,
-            memory_and_swap_bytes,
-            memory_reservation_bytes,
-            memory_swappiness,
-            pids,
-            blkio_weight
-        )
-    }
-
     /// Checks the limits by dockerd's rules and with dockerd's error messages. Returns the first
     /// violation.
     pub fn validate(&self) -> Result<(), InvalidLimit> {
@@ -334,14 +292,6 @@ impl Limits {
     }
 }
 
-fn or<T: Clone>(first: &[T], second: &[T]) -> Vec<T> {
-    if first.is_empty() {
-        second.to_vec()
-    } else {
-        first.to_vec()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -395,8 +345,6 @@ mod tests {
             Limits::from_oci(&Limits::default().to_oci().unwrap()),
             Limits::default()
         );
-        assert_eq!(Limits::default().updated(&limits), limits);
-        assert_eq!(limits.updated(&Limits::default()), limits);
     }
 
     #[test]
