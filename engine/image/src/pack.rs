@@ -7,15 +7,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
+use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, check_depth};
 
 use crate::layer::apply::is_allowed;
 use crate::tar::write::{END, blank, header, padding};
 use crate::tar::{EntryKind, TarEntry};
 use shoal_model::remap::IdMap;
-
-/// Maximum depth of a directory tree. Each level keeps a file descriptor open.
-const DEEPEST: usize = 250;
 
 /// Extended attributes that are written to the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,11 +61,7 @@ impl<'a, W: Write> Packer<'a, W> {
     }
 
     fn inside(&mut self, directory: &Directory, path: &[u8], depth: usize) -> io::Result<()> {
-        if depth > DEEPEST {
-            return Err(io::Error::other(format!(
-                "directories are nested more than {DEEPEST} levels deep"
-            )));
-        }
+        check_depth(depth)?;
 
         for name in names(directory)? {
             match directory.open_name(&name) {

@@ -27,10 +27,11 @@ mod remove;
 
 pub use copy::copy_content;
 pub use file::{
-    attribute, attributes, begin_sync, clean_path, create_private_dir, drop_cached, free_bytes,
-    handle_path, if_present, ignore_missing, is_missing, just_made, link_text, metadata, real_path,
-    remove_attribute, remove_default_acl, reopen, replace_file, set_attribute, set_handle_mode,
-    set_handle_owner, set_mode, set_owner, set_times, sync_filesystem,
+    DEEPEST, attribute, attributes, begin_sync, check_depth, clean_path, create_private_dir,
+    drop_cached, free_bytes, handle_path, if_present, ignore_missing, is_missing, just_made,
+    link_text, metadata, real_path, remove_attribute, remove_default_acl, reopen, replace_file,
+    set_attribute, set_handle_mode, set_handle_owner, set_mode, set_owner, set_times,
+    sync_filesystem,
 };
 pub use remove::remove_tree;
 

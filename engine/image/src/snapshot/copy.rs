@@ -7,13 +7,10 @@ use std::io::{self, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
+use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, check_depth};
 
 use super::stack::Stack;
 use shoal_model::remap::IdMap;
-
-/// Maximum depth of a directory tree. Each level keeps several file descriptors open.
-const DEEPEST: usize = 250;
 
 /// Copies the contents of a directory, including owners, modes, modification times, extended
 /// attributes, hard links and holes of sparse files.
@@ -174,15 +171,6 @@ fn copy_data(mut source: &File, mut target: &File, size: u64) -> io::Result<()> 
         }
         copied => copied,
     }
-}
-
-pub(super) fn check_depth(depth: usize) -> io::Result<()> {
-    if depth > DEEPEST {
-        return Err(io::Error::other(format!(
-            "directories are nested more than {DEEPEST} levels deep"
-        )));
-    }
-    Ok(())
 }
 
 /// Copies the owner, mode, extended attributes and modification time. The order matters: changing

@@ -6,14 +6,11 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{Directory, FileKind, Metadata};
+use shoal_engine_sys::fs::{Directory, FileKind, Metadata, check_depth};
 
 use super::stack::{Stack, is_opaque};
 use super::{Change, SnapshotUsage};
 use shoal_model::remap::IdMap;
-
-/// Maximum depth of a directory tree.
-const DEEPEST: usize = 250;
 
 const MODIFIED: u8 = 0;
 const ADDED: u8 = 1;
@@ -84,11 +81,7 @@ impl Comparison<'_> {
         partial: bool,
         depth: usize,
     ) -> io::Result<bool> {
-        if depth > DEEPEST {
-            return Err(io::Error::other(format!(
-                "directories are nested more than {DEEPEST} levels deep"
-            )));
-        }
+        check_depth(depth)?;
 
         let mut changed = false;
         let mut seen = BTreeSet::new();

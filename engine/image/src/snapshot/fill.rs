@@ -15,10 +15,10 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use shoal_engine_sys::fs::{self, Directory, FileKind};
+use shoal_engine_sys::fs::{self, Directory, FileKind, check_depth};
 use shoal_proto::error::Failure;
 
-use super::copy::{check_depth, copy_attributes, copy_contents, is_unsupported};
+use super::copy::{copy_attributes, copy_contents, is_unsupported};
 use super::{Snapshots, failed};
 
 /// Folder in the volume with the stages and their tickets.

@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
+use shoal_engine_sys::fs::{self, DEEPEST, Directory, FileKind, Metadata};
 use shoal_model::remap::IdMap;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
@@ -21,9 +21,6 @@ use crate::pack::{names, without_namespace};
 use crate::snapshot::owner_on_host;
 use crate::tar::write::{END, blank, header, padding};
 use crate::tar::{EntryKind, Tap, TarEntry};
-
-/// Maximum depth of a directory tree. Each level keeps a file descriptor open.
-const DEEPEST: usize = 250;
 
 const CAPABILITY: &[u8] = b"security.capability";
 

@@ -15,7 +15,9 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, ignore_missing, is_missing};
+use shoal_engine_sys::fs::{
+    self, Directory, FileKind, Metadata, check_depth, ignore_missing, is_missing,
+};
 use shoal_proto::error::{Failure, chain};
 
 use super::{as_path, write_failed};
@@ -23,9 +25,6 @@ use shoal_image::layer::apply::set_attributes;
 use shoal_image::layer::path::{PathError, clean};
 use shoal_image::tar::{EntryKind, NoTap, TarEntry, TarReader};
 use shoal_model::remap::IdMap;
-
-/// Maximum depth of a directory tree that is removed to make room for an entry.
-const DEEPEST: usize = 250;
 
 /// Maximum number of directories whose modification times are kept in memory. When the limit is
 /// reached, the times are set before the extraction continues.
@@ -386,11 +385,7 @@ fn copy_content<R: BufRead>(
 /// Removes a file or a directory tree. A mount point is an error, because removing it here would
 /// unmount it in the container.
 fn remove(parent: &Directory, name: &OsStr, depth: usize) -> io::Result<()> {
-    if depth > DEEPEST {
-        return Err(io::Error::other(format!(
-            "directories are nested more than {DEEPEST} levels deep"
-        )));
-    }
+    check_depth(depth)?;
 
     match parent.is_mount_root(name) {
         Ok(true) => {

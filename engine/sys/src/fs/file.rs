@@ -268,3 +268,15 @@ pub fn clean_path(path: &Path) -> PathBuf {
     }
     cleaned
 }
+
+/// Maximum depth of a directory tree that is walked. Each level keeps file descriptors open.
+pub const DEEPEST: usize = 250;
+
+/// Fails if a walk has come deeper than [`DEEPEST`].
+pub fn check_depth(depth: usize) -> io::Result<()> {
+    if depth > DEEPEST {
+        let text = format!("directories are nested more than {DEEPEST} levels deep");
+        return Err(io::Error::other(text));
+    }
+    Ok(())
+}
