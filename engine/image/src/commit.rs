@@ -10,7 +10,7 @@ use super::digest::Digest;
 use super::document::{Document, NewDocument};
 use super::failure::invalid;
 use super::import::new_name;
-use super::inner::{Inner, NewImage, Source};
+use super::inner::{Inner, NewImage};
 use super::layer::{LayerError, LayerPin};
 use shoal_model::{ContainerConfig, ImageConfig};
 use shoal_proto::platform::host_architecture;
@@ -104,20 +104,12 @@ pub(super) fn commit(
     let document = Document::parse(&json).map_err(invalid)?;
     let names = name.clone().into_iter().collect();
     let parent = base.is_some().then_some(request.image);
-    let added = inner.add(
-        vec![NewImage {
-            config: json,
-            document,
-            parent,
-            pins,
-            names,
-            target: None,
-            source: Source::Here,
-            is_for_tasks: false,
-            packed: Vec::new(),
-        }],
-        created,
-    )?;
+    let new = NewImage {
+        parent,
+        names,
+        ..NewImage::new(json, document, pins)
+    };
+    let added = inner.add(vec![new], created)?;
 
     let name = name.map(|name| name.familiar()).unwrap_or_default();
     let image = added.first().map(AsRef::as_ref);

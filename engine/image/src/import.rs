@@ -11,7 +11,7 @@ use super::changes::apply_changes;
 use super::digest::Digest;
 use super::document::{Document, NewDocument};
 use super::failure::invalid;
-use super::inner::{Inner, NewImage, Source};
+use super::inner::{Inner, NewImage};
 use super::platform::Platform;
 use super::reference::Reference;
 use super::types::ImportRequest;
@@ -71,20 +71,11 @@ pub(super) fn import(
     let id = Digest::of(&json);
     let document = Document::parse(&json).map_err(invalid)?;
     let names = name.clone().into_iter().collect();
-    let added = inner.add(
-        vec![NewImage {
-            config: json,
-            document,
-            parent: None,
-            pins: vec![layer],
-            names,
-            target: None,
-            source: Source::Here,
-            is_for_tasks: false,
-            packed: Vec::new(),
-        }],
-        created,
-    )?;
+    let new = NewImage {
+        names,
+        ..NewImage::new(json, document, vec![layer])
+    };
+    let added = inner.add(vec![new], created)?;
 
     let image = added.first().map(AsRef::as_ref);
     if let Some(name) = name {

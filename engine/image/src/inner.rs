@@ -339,6 +339,23 @@ pub(super) struct NewImage {
     pub(super) packed: Vec<ContentPin>,
 }
 
+impl NewImage {
+    /// Returns an image that was made on this node, without names, parent and manifest.
+    pub(super) fn new(config: Vec<u8>, document: Document, pins: Vec<LayerPin>) -> Self {
+        Self {
+            config,
+            document,
+            parent: None,
+            pins,
+            names: Vec::new(),
+            target: None,
+            source: Source::Here,
+            is_for_tasks: false,
+            packed: Vec::new(),
+        }
+    }
+}
+
 /// Where a new image comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {

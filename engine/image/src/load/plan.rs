@@ -12,7 +12,7 @@ use crate::content::{ContentPin, ContentStore};
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
-use crate::inner::{NewImage, Source};
+use crate::inner::NewImage;
 use crate::layer::LayerStore;
 use crate::oci::{ArchiveItem, Descriptor, IMAGE_NAME, Node, REF_NAME, SOURCE_INDEX, is_image};
 use crate::platform::Platform;
@@ -309,17 +309,7 @@ impl Archive {
             pins.push(pin.ok_or_else(|| missing(path))?);
         }
 
-        Ok(NewImage {
-            config: config.to_vec(),
-            document,
-            parent: None,
-            pins,
-            names: Vec::new(),
-            target: None,
-            source: Source::Here,
-            is_for_tasks: false,
-            packed: Vec::new(),
-        })
+        Ok(NewImage::new(config.to_vec(), document, pins))
     }
 
     fn document(&self, path: &[u8]) -> Result<&[u8], Failure> {

@@ -11,7 +11,7 @@ use crate::content::ContentPin;
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
-use crate::inner::{Inner, NewImage, Source};
+use crate::inner::{Inner, NewImage};
 use crate::oci::Descriptor;
 use crate::packed::PackedImage;
 use crate::platform::Platform;
@@ -140,15 +140,9 @@ fn unnamed(
     image: &Complete,
     parent: Option<Digest>,
 ) -> Result<NewImage, Failure> {
+    let pins = pin(inner, image.document.layers())?;
     Ok(NewImage {
-        pins: pin(inner, image.document.layers())?,
-        document: image.document.clone(),
-        config: image.config.clone(),
         parent,
-        names: Vec::new(),
-        target: None,
-        source: Source::Here,
-        is_for_tasks: false,
-        packed: Vec::new(),
+        ..NewImage::new(image.config.clone(), image.document.clone(), pins)
     })
 }
