@@ -49,7 +49,9 @@ pub trait Operation: std::fmt::Debug + Send + Sync {
     fn key(&self) -> Vec<u8>;
 
     /// Returns what the step reads of its input number `input`.
-    fn reads(&self, input: usize) -> Reads;
+    fn reads(&self, _input: usize) -> Reads {
+        Reads::All
+    }
 
     /// Performs the step. Returns one tree for each output.
     fn run<'a>(

@@ -12,7 +12,7 @@ use shoal_image::ImageStore;
 use shoal_image::workspace::Workspace;
 
 use super::merge::position;
-use super::{Operation, Reads, StepContext, file};
+use super::{Operation, StepContext, file};
 use crate::tree::{blocking, check_depth};
 use crate::{BuildError, Tree};
 
@@ -41,10 +41,6 @@ impl DiffOperation {
 impl Operation for DiffOperation {
     fn key(&self) -> Vec<u8> {
         [b"diff ".as_slice(), &self.operation.encode_to_vec()].concat()
-    }
-
-    fn reads(&self, _input: usize) -> Reads {
-        Reads::All
     }
 
     fn run<'a>(

@@ -11,7 +11,7 @@ use shoal_image::ImageStore;
 use tokio_util::sync::CancellationToken;
 
 use super::file::LinkedCopy;
-use super::{Operation, Reads, StepContext};
+use super::{Operation, StepContext};
 use crate::cache::key;
 use crate::tree::blocking;
 use crate::{BuildError, Tree};
@@ -58,10 +58,6 @@ impl Operation for MergeOperation {
         let parts: Vec<_> = copies.chain([self.operation.encode_to_vec()]).collect();
         let digest = key::digest_of("merge", parts.iter().map(Vec::as_slice));
         format!("merge {digest}").into_bytes()
-    }
-
-    fn reads(&self, _input: usize) -> Reads {
-        Reads::All
     }
 
     fn run<'a>(

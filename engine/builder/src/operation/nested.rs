@@ -9,7 +9,7 @@ use shoal_engine_sys::fs::Directory;
 use shoal_image::Digest;
 
 use super::merge::position;
-use super::{Operation, Reads, StepContext};
+use super::{Operation, StepContext};
 use crate::tree::{blocking, read_file};
 use crate::{BuildError, Job, Tree};
 
@@ -70,10 +70,6 @@ impl Operation for NestedOperation {
     fn key(&self) -> Vec<u8> {
         let operation = self.operation.encode_to_vec();
         [b"nested ", self.build.as_bytes(), b" ", &operation].concat()
-    }
-
-    fn reads(&self, _input: usize) -> Reads {
-        Reads::All
     }
 
     fn run<'a>(
