@@ -295,7 +295,7 @@ fn misplaced_ports(state: &State, links: &[Link]) -> Vec<shoal_engine_sys::netli
 
         requests.push(link::set_master(port.index, master.index));
         if !bridge.icc {
-            requests.push(link::set_isolated(&endpoint.link, true));
+            requests.push(link::set_isolated(&endpoint.link));
         }
         if !endpoint.info.ports.is_empty() {
             requests.push(link::set_hairpin(&endpoint.link));

@@ -317,7 +317,7 @@ impl Core {
         let veth = veth(endpoint, master, mac, peer, bridge.mtu, self.host.group);
         route.request(link::create_veth(&veth))?;
         if !bridge.icc {
-            route.request(link::set_isolated(&endpoint.link, true))?;
+            route.request(link::set_isolated(&endpoint.link))?;
         }
         if !endpoint.info.ports.is_empty() {
             route.request(link::set_hairpin(&endpoint.link))?;

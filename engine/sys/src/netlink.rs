@@ -137,11 +137,6 @@ impl Request {
         }
     }
 
-    /// Returns the description of the operation.
-    pub fn what(&self) -> &str {
-        &self.what
-    }
-
     /// Appends the fixed header of the message type, padded to a multiple of four bytes.
     #[must_use]
     pub fn body(mut self, bytes: &[u8]) -> Self {

@@ -130,7 +130,7 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
         };
 
         socket.request(link::create_veth(&veth)).unwrap();
-        socket.request(link::set_isolated("v0", true)).unwrap();
+        socket.request(link::set_isolated("v0")).unwrap();
         assert_eq!(
             link::find(&mut socket, "v0").unwrap().unwrap().master,
             bridge.index

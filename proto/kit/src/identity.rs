@@ -464,26 +464,6 @@ impl NodeIdentity {
             .not_before
             .after(life.mul_f64(0.5 + 0.3 * entropy.fraction()))
     }
-
-    /// Deletes the identity from disk, after the node left its cluster. Identities in memory stay
-    /// usable.
-    pub fn erase(directory: &Path) -> Result<(), IdentityError> {
-        for name in [NODE_FILE, ROOT_FILE] {
-            let path = directory.join(name);
-            match std::fs::remove_file(&path) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(IdentityError::Io {
-                        operation: "remove",
-                        path,
-                        source,
-                    });
-                }
-                _ => {}
-            }
-        }
-
-        Ok(())
-    }
 }
 
 /// Writes a file with mode 0600. After a crash, the file has either the old or the new contents.

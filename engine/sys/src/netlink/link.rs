@@ -254,11 +254,6 @@ pub fn set_alias(index: u32, alias: &str) -> Request {
     change(index, format!("describe link {index}")).attr(IFLA_IFALIAS, alias.as_bytes())
 }
 
-/// Returns a request that renames a link. Old kernels require that the link is not active.
-pub fn set_name(index: u32, name: &str) -> Request {
-    change(index, format!("rename link {index} to {name}")).attr_str(IFLA_IFNAME, name)
-}
-
 /// Returns a request that sets the MAC address of a link.
 pub fn set_mac(index: u32, mac: Mac) -> Request {
     change(index, format!("set MAC address of link {index}")).attr(IFLA_ADDRESS, &mac)
@@ -270,11 +265,11 @@ pub fn set_netns(index: u32, netns: BorrowedFd<'_>) -> Request {
         .attr_u32(IFLA_NET_NS_FD, netns.as_raw_fd().cast_unsigned())
 }
 
-/// Returns a request that sets whether a bridge port is isolated. Isolated ports cannot exchange
+/// Returns a request that isolates a bridge port. Isolated ports cannot exchange
 /// packets with each other.
-pub fn set_isolated(name: &str, isolated: bool) -> Request {
+pub fn set_isolated(name: &str) -> Request {
     let what = format!("isolate bridge port {name}");
-    bridge_port(name, what, IFLA_BRPORT_ISOLATED, isolated)
+    bridge_port(name, what, IFLA_BRPORT_ISOLATED, true)
 }
 
 /// Returns a request that lets a bridge send packets back through the port on which they have arrived.

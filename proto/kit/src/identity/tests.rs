@@ -93,20 +93,6 @@ fn renewal_is_due_between_half_and_four_fifths_of_the_life() {
 }
 
 #[test]
-fn erased_is_gone() {
-    let directory = tempfile::tempdir().unwrap();
-    let ca = TestCa::new(NOW);
-    NodeIdentity::create(directory.path(), clock(), ca.issue(5, NodeRole::Worker)).unwrap();
-    NodeIdentity::erase(directory.path()).unwrap();
-    NodeIdentity::erase(directory.path()).unwrap();
-    assert!(
-        NodeIdentity::load(directory.path(), clock())
-            .unwrap()
-            .is_none()
-    );
-}
-
-#[test]
 fn a_renewal_keeps_the_lock_and_a_demotion_removes_it() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path();
