@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::spec::Protocol;
@@ -243,8 +244,7 @@ impl Containers {
     ) -> Result<Vec<CheckpointSummary>, Failure> {
         let container = self.inner.containers.find(id)?;
         let folder = folder.to_owned();
-        let listed = tokio::task::spawn_blocking(move || checkpoint::list(&container, &folder));
-        listed.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || checkpoint::list(&container, &folder)).await
     }
 
     /// Removes a checkpoint of the container from `folder`; if `folder` is empty, from the
@@ -258,10 +258,7 @@ impl Containers {
         let container = self.inner.containers.find(id)?;
         let checkpoint = checkpoint.to_owned();
         let folder = folder.to_owned();
-        let removed = tokio::task::spawn_blocking(move || {
-            checkpoint::remove(&container, &checkpoint, &folder)
-        });
-        removed.await.map_err(|error| Failure::internal(&error))?
+        blocking::try_run(move || checkpoint::remove(&container, &checkpoint, &folder)).await
     }
 
     /// Stops the container: sends its stop signal, waits for its grace period, then sends SIGKILL.
@@ -751,12 +748,5 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes
-        .iter()
-        .fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-            // Writing to a string cannot fail.
-            let _infallible = write!(text, "{byte:02x}");
-            text
-        })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -3,12 +3,13 @@
 //! Some of them take a file descriptor that was opened with `O_PATH`. Such a descriptor identifies
 //! a file but gives no access to its contents.
 
-use std::ffi::{CStr, OsStr, OsString};
-use std::fs::File;
+use std::ffi::{OsStr, OsString};
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, XattrFlags};
 use rustix::io::Errno;
@@ -227,7 +228,55 @@ pub fn replace_file(
     Ok(rustix::fs::fsync(directory)?)
 }
 
-/// Converts a C string to a file name.
-pub fn os_name(name: &CStr) -> &OsStr {
-    OsStr::from_bytes(name.to_bytes())
+/// Returns `None` if an operation has failed because its file does not exist.
+pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Treats a change of a file that does not exist, such as its removal, as a success.
+pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    if_present(result).map(drop)
+}
+
+/// Returns whether a path has led nowhere: a part of it does not exist, or is no directory.
+pub fn is_missing(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
+/// Creates a directory and its missing parents, which only their owner can enter.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Makes a path absolute and removes `.`, `..`, double slashes and trailing slashes. Follows no links.
+pub fn clean_path(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::from("/");
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => {
+                cleaned.pop();
+            }
+            _ => {}
+        }
+    }
+    cleaned
+}
+
+/// Maximum depth of a directory tree that is walked. Each level keeps file descriptors open.
+pub const DEEPEST: usize = 250;
+
+/// Fails if a walk has come deeper than [`DEEPEST`].
+pub fn check_depth(depth: usize) -> io::Result<()> {
+    if depth > DEEPEST {
+        let text = format!("directories are nested more than {DEEPEST} levels deep");
+        return Err(io::Error::other(text));
+    }
+    Ok(())
 }
