@@ -216,7 +216,10 @@ async fn open_node(
     access: ClusterAccess,
     shutdown: &CancellationToken,
 ) -> Node {
-    let node = Node::open(node_options(settings, engine, servers, advisories)).await;
+    let node = Node::open(node_options(
+        settings, engine, servers, advisories, shutdown,
+    ))
+    .await;
     if let Some(options) = settings.backups.clone() {
         tokio::spawn(backups::run(options, node.clone(), shutdown.clone()));
     }
@@ -298,6 +301,7 @@ fn node_options(
     engine: &Engine,
     servers: &Servers,
     advisories: &Arc<AdvisoryStore>,
+    shutdown: &CancellationToken,
 ) -> NodeOptions {
     NodeOptions {
         data_dir: settings.engine.data_root.join("cluster"),
@@ -306,6 +310,7 @@ fn node_options(
             engine: engine.clone(),
             servers: servers.clone(),
             advisories: Arc::clone(advisories),
+            shutdown: shutdown.clone(),
             min_free_disk: settings.min_free_disk,
         }),
         transport: Transport::Tcp,

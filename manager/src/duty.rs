@@ -105,7 +105,7 @@ struct Driver<D: Duty> {
 }
 
 impl<D: Duty> Driver<D> {
-    /// Runs until the caller drops the future, which cancels the jobs.
+    /// Runs until the end of all duties, or until the caller drops the future. Both cancel the jobs.
     fn run(
         manager: &ManagerHandle,
         outside: &Arc<dyn Outside>,
@@ -116,12 +116,13 @@ impl<D: Duty> Driver<D> {
             outside: Arc::clone(outside),
             running: Vec::new(),
         };
-        async move {
-            loop {
-                D::pause(&driver.manager).await;
-                survive(D::NAME, driver.look()).await;
-            }
-        }
+        let end = manager.inner.options.end_of_duties.clone();
+        async move { while end.run_until_cancelled(driver.turn()).await.is_some() {} }
+    }
+
+    async fn turn(&mut self) {
+        D::pause(&self.manager).await;
+        survive(D::NAME, self.look()).await;
     }
 
     async fn look(&mut self) -> Result<(), Failure> {

@@ -73,6 +73,8 @@ pub struct ManagerOptions {
     pub advisories: Option<Arc<dyn MatchSoftware>>,
     /// `None` if the leader has no duties.
     pub outside: Option<Arc<dyn Outside>>,
+    /// Ends the duties before the manager. A daemon that stops its containers would otherwise make backups fail.
+    pub end_of_duties: CancellationToken,
     /// Highest level that this manager supports, and the level of a cluster that it creates. Tests
     /// change it to imitate other releases.
     pub level: u32,
@@ -115,6 +117,7 @@ impl ManagerOptions {
             advisories: None,
             tags: None,
             outside: None,
+            end_of_duties: CancellationToken::new(),
             level: LEVEL,
             rewrite_files: |_| Ok(()),
             release_memory: || (),

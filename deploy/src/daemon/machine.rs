@@ -17,12 +17,14 @@ use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_operations::advisories::AdvisoryStore;
 use shoal_operations::outside::RealOutside;
 use shoal_proto::error::Failure;
+use tokio_util::sync::CancellationToken;
 
 #[derive(Debug)]
 pub(super) struct RealMachine {
     pub(super) engine: Engine,
     pub(super) servers: Servers,
     pub(super) advisories: Arc<AdvisoryStore>,
+    pub(super) shutdown: CancellationToken,
     /// `None` if the node does not watch its disk.
     pub(super) min_free_disk: Option<MinFree>,
 }
@@ -49,6 +51,7 @@ impl Machine for RealMachine {
             engine: self.engine.clone(),
             worker: Arc::clone(&self.servers.backups),
         }));
+        options.end_of_duties = self.shutdown.clone();
         options.release_memory = shoal_engine_sys::memory::release_heap;
         options.tags = Some(Arc::new(EngineTags(self.engine.clone())));
     }

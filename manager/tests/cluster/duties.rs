@@ -19,6 +19,7 @@ use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
 use shoal_proto::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::harness::*;
 
@@ -30,19 +31,22 @@ struct Puppet {
     calls: mpsc::UnboundedSender<Answer>,
     /// The handle with which a duty has last read counters.
     reader: watch::Sender<Option<ManagerHandle>>,
+    end: CancellationToken,
 }
 
 impl Puppet {
     fn new() -> (Arc<Self>, Calls) {
         let (calls, received) = mpsc::unbounded_channel();
         let reader = watch::Sender::default();
-        (Arc::new(Self { calls, reader }), Calls(received))
+        let end = CancellationToken::new();
+        (Arc::new(Self { calls, reader, end }), Calls(received))
     }
 
     async fn cluster(self: &Arc<Self>, size: usize) -> Cluster {
         let outside = Arc::clone(self);
         let adjust: Adjust = Box::new(move |mut options| {
             options.outside = Some(outside.clone());
+            options.end_of_duties = outside.end.clone();
             options
         });
         Cluster::with_all(size, adjust).await
@@ -157,6 +161,20 @@ async fn jobs_and_their_writes_end_with_the_term() {
         &cluster.any().read().await.unwrap(),
         "too-late"
     ));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_end_when_the_daemon_begins_to_stop() {
+    let (puppet, mut calls) = Puppet::new();
+    let cluster = puppet.cluster(1).await;
+    add_receiver(&cluster.any(), "team").await;
+    let mut call = calls.next().await;
+
+    puppet.end.cancel();
+    let cancelled = timeout(WAIT_TIMEOUT, call.closed()).await;
+    cancelled.expect("the job is dropped");
+    write(&cluster.any(), "afterwards").await.unwrap();
     cluster.shutdown().await;
 }
 

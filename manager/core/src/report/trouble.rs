@@ -74,7 +74,8 @@ pub fn find(store: &Store, outside: &Outside, now: Timestamp) -> Vec<Trouble> {
     all
 }
 
-/// Returns the troubles of a service's data, certificates and backups, in this order.
+/// Returns the troubles of a service's data, certificates and backups, in this order, except that a valid certificate
+/// hides no other trouble.
 pub(super) fn around(
     store: &Store,
     service: &Service,
@@ -85,6 +86,7 @@ pub(super) fn around(
     let hosts = of_spec(statuses, &service.spec);
     all.extend(hosts.filter_map(|(host, status)| certificates::of(store, host, status, now)));
     all.extend(backups::of_service(store, service));
+    all.sort_by_key(|one| one.kind == Kind::OwnCertificateEnding);
     all
 }
 

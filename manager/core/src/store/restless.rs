@@ -11,6 +11,9 @@ use shoal_proto::time::Timestamp;
 use super::Store;
 use super::counts::{is_hindered, is_notable};
 
+/// A slot with so many tasks always counts as restless. Otherwise each change would read a history without a limit.
+const MANY: usize = 32;
+
 /// The slots that have a notable task, each with the time since which it is calm.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Restless {
@@ -55,9 +58,12 @@ impl Store {
     /// Returns `None` if no task of the slot is notable, and the latest of all times if the slot is not calm.
     fn calm_since(&self, service: ServiceId, slot: Slot) -> Option<Timestamp> {
         let tasks: Vec<&Arc<Task>> = match slot {
-            Slot::OnNode(node) => self.tasks_of_service_on(service, node).collect(),
-            Slot::Numbered(number) => self.tasks_of_slot(service, number).collect(),
+            Slot::OnNode(node) => self.tasks_of_service_on(service, node).take(MANY).collect(),
+            Slot::Numbered(number) => self.tasks_of_slot(service, number).take(MANY).collect(),
         };
+        if tasks.len() == MANY {
+            return Some(Timestamp::MAX);
+        }
         tasks.iter().find(|task| is_notable(task))?;
 
         let age = |task: &Task| (task.meta.created_at, task.restart.attempts, task.id);

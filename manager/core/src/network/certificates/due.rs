@@ -67,7 +67,9 @@ impl Job {
         let shared = match self {
             Self::MakeHopKey => Some(Claim::HopKey),
             Self::MakeLocalCa => Some(Claim::LocalCa),
-            Self::Register(_) | Self::UpdateContact => Some(Claim::Account),
+            Self::Register(_) => Some(Claim::Account),
+            // A failed change of the contact pauses for hours, which must not hold a new account up.
+            Self::UpdateContact => Some(Claim::Contact),
             _ => None,
         };
         shared.into_iter().chain(self.host().map(Claim::Host))
@@ -79,6 +81,7 @@ enum Claim<'a> {
     HopKey,
     LocalCa,
     Account,
+    Contact,
     Host(&'a str),
 }
 

@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::level::Feature;
 use shoal_proto::problem::{Problem, ProblemRecord, ProblemRequest};
 use shoal_proto::receiver::Entry;
 use shoal_proto::time::Timestamp;
@@ -47,10 +46,6 @@ pub(crate) fn plan(store: &Store, request: &ProblemRequest, now: Timestamp) -> V
 
 /// Returns the changes that follow from a look at all present problems; usually none.
 pub(super) fn observe(store: &Store, present: &[Problem], now: Timestamp) -> Vec<Change> {
-    if !store.allows(Feature::Problems) {
-        return Vec::new();
-    }
-
     let present = BTreeMap::from_iter(present.iter().map(|problem| (problem.id(), problem)));
     let mut records = Vec::from_iter(present.values().map(|one| record_of(store, one, now)));
     for record in &mut records {

@@ -287,7 +287,9 @@ fn level_3_has_the_list_but_stores_nothing() {
     world.lose(1);
     let present = world.find_problems();
     assert_eq!(present.len(), 1);
-    assert_eq!(ledger::observe(&world.store, &present, world.now), []);
+    let request = ControlRequest::Problems(ProblemRequest::Observe(present));
+    assert!(world.request(request).is_err());
+    assert_eq!(world.store.problem_records().count(), 0);
 }
 
 proptest! {
