@@ -68,6 +68,8 @@ fn had_time(store: &Store, node: &Node, task: &Task) -> bool {
     };
     let recent = || store.changes_since(task.meta.version.saturating_sub(PLAN_AGE));
     node.drain
+        // A drain that keeps the volumes gives their tasks no time.
+        .filter(|drain| !drain.keeps_volumes || store.tie_of(task).is_none())
         .is_some_and(|drain| (drain.since..drain.end()).contains(&task.meta.updated_at))
         && node.status.state == NodeState::Ready
         && node.meta.version < task.meta.version

@@ -25,7 +25,7 @@ impl Trace {
                 (before, Some(after)) if before.as_ref() != Some(&after) => {
                     println!("  @{} {after}", store.version());
                 }
-                (Some(before), None) => println!("  @{} deleted: {before}", store.version()),
+                (Some(before), None) => println!("  @{} gone: {before}", store.version()),
                 _ => {}
             }
         }

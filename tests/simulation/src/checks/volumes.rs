@@ -8,7 +8,7 @@ use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Standing, Task, Volume};
-use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::spec::{Availability, Mount, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use crate::checks::Violation;
@@ -92,22 +92,33 @@ impl Volumes {
         Ok(())
     }
 
-    /// The slots of a job that share a volume follow the first one that has left it. Below level 4, they have spread
-    /// over several volumes, and each slot keeps its own.
+    /// When a single replica or a job leaves a volume, the slots of all jobs on that volume follow. Below level 4, the
+    /// slots of one job have spread over several volumes, and each keeps its own.
     fn start(&mut self, store: &Store, task: &Task, node: NodeId) {
-        let id = task.service_id;
-        let former = self.data.insert((id, task.slot), node);
-        let is_shared = store.allows(Feature::Volumes)
-            && store
-                .service(id)
-                .is_some_and(|one| one.spec.mode.is_job() && one.spec.is_single());
+        let former = self.data.insert((task.service_id, task.slot), node);
+        let spec_of = |id| store.service(id).map(|service| &service.spec);
+        if !store.allows(Feature::Volumes)
+            || !spec_of(task.service_id).is_some_and(ServiceSpec::is_single)
+        {
+            return;
+        }
+
         let is_left = |home: NodeId| {
             Some(home) == former
                 || store.node(home).is_none()
                 || task.data_left_on.as_deref() == Some(&store.node_name(home))
         };
-        for (_, home) in self.data.range_mut((id, 0)..=(id, u64::MAX)) {
-            if is_shared && is_left(*home) {
+        let is_shared = |mount: &Mount| {
+            let mut written = task.spec.container.local_volumes();
+            written.any(|own| own.source == mount.source)
+        };
+        let follows = |spec: &ServiceSpec| {
+            spec.mode.is_job()
+                && spec.is_single()
+                && spec.task.container.mounts.iter().any(is_shared)
+        };
+        for ((service, _), home) in &mut self.data {
+            if is_left(*home) && spec_of(*service).is_some_and(follows) {
                 *home = node;
             }
         }
