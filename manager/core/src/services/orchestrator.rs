@@ -193,20 +193,18 @@ impl Keeper {
                 }
                 return;
             }
-            Some(Step::Refill(source)) => {
+            Some(Step::Refill(source, stale)) => {
                 let origin = Origin::EmptySlot(source);
-                return fill(draft, &self.service, key, slot, TaskState::Running, origin);
-            }
-            Some(Step::Prepare(task)) => {
-                draft.set_desired(task, TaskState::Shutdown);
-                return fill(
-                    draft,
-                    &self.service,
-                    key,
-                    slot,
-                    TaskState::Ready,
-                    Origin::Update,
-                );
+                fill(draft, &self.service, key, slot, TaskState::Running, origin);
+                if let Some(task) = stale {
+                    draft.set_desired(task, TaskState::Shutdown);
+                }
+                // Left to the update, the next attempt would stop an old task that finds no node, and so on without end.
+                if stale.is_some() && !view.is_outdated {
+                    let origin = Origin::Update;
+                    fill(draft, &self.service, key, slot, TaskState::Ready, origin);
+                }
+                return;
             }
             Some(Step::Wait(due, at)) => draft.wake(due, at),
             None => {}

@@ -159,6 +159,27 @@ fn an_evicted_task_starts_elsewhere_while_its_successor_waits() {
 }
 
 #[test]
+fn the_old_spec_never_returns_beside_a_successor_that_may_start() {
+    let old = |spec: &mut ServiceSpec| constrain(spec, "ssd");
+    let (mut world, web) = start(1, MODES[0], UpdateOrder::StopFirst, old);
+    world.update(web, mistype);
+    world.run();
+    world.label(1, "disk", "hdd");
+    for _ in 0..10 {
+        world.plan();
+        world.agents();
+        let mut tasks = world.runnable(web);
+        tasks.retain(|task| task.desired_state == TaskState::Running);
+        assert!(tasks.len() <= 1, "{}", world.show(web));
+    }
+
+    world.run();
+    world.label(1, "disk", "ssd");
+    world.run();
+    assert_eq!(world.running(web)[0].spec_version, 1);
+}
+
+#[test]
 fn new_replicas_start_while_an_update_waits() {
     for order in ORDERS {
         let (mut world, web) = start(2, MODES[0], order, |spec| {

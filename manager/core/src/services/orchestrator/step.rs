@@ -42,10 +42,8 @@ pub(super) enum Step<'a> {
     EndMove(&'a Arc<Task>, MoveReason),
     /// These tasks have terminated, have lost their node, or are superseded.
     Replace(Vec<(&'a Arc<Task>, Replacement)>),
-    /// The slot gets a task beside its blocked one.
-    Refill(Source),
-    /// This task of an update gives way to one that is only prepared.
-    Prepare(&'a Arc<Task>),
+    /// The slot gets a task with its old spec. The blocked task gives way to a prepared one, if it is named.
+    Refill(Source, Option<&'a Arc<Task>>),
     Wait(Due, Timestamp),
 }
 
@@ -173,7 +171,7 @@ impl Rules<'_> {
 
     /// Gives a replica its old spec again if its only task is blocked, and a restore or an eviction has stopped the old
     /// one. A task that lacks addresses needs those of the old one, so it does not count.
-    fn refill<'a>(&self, slot: &SlotView<'a>, task: &Task) -> Option<Step<'a>> {
+    fn refill<'a>(&self, slot: &SlotView<'a>, task: &'a Arc<Task>) -> Option<Step<'a>> {
         let (store, service) = (self.store, self.service);
         if task.status.state != TaskState::Pending
             || task.node_id.is_some()
@@ -193,7 +191,11 @@ impl Rules<'_> {
         })?;
         let source = Source::of_empty_slots(store, service, self.now);
         let source = source.for_slot(store, service, slot.tasks);
-        (source != Source::Current).then_some(Step::Refill(source))
+        // With stop-first, it would start beside the old task as soon as it has a node.
+        let stale = Some(task).filter(|task| {
+            order(service) == UpdateOrder::StopFirst && task.desired_state == TaskState::Running
+        });
+        (source != Source::Current).then_some(Step::Refill(source, stale))
     }
 
     /// Stops the new tasks of a failed update in a slot that it has not reached.
@@ -313,16 +315,12 @@ impl Rules<'_> {
         let store = self.store;
         let [old, new] = slot.living();
         let stops_first = order(self.service) == UpdateOrder::StopFirst;
-        // After a refill or a change of the order, the new task would start beside the old one as soon as it has a node.
+        // After a change of the order from start-first, only a prepared task can take over the room of the old one.
         let is_stale = |task: &&Arc<Task>| {
             stops_first && task.desired_state == TaskState::Running && !task.is_placed()
         };
-        if let Some(task) = new.iter().copied().find(is_stale) {
-            // The update's next attempt keeps only an old task with a node. Any other would be refilled without end.
-            return Some(match old.iter().any(|old| old.is_placed()) {
-                true => Step::Stop(vec![task]),
-                false => Step::Prepare(task),
-            });
+        if let Some(step) = stop(new.iter().copied().filter(is_stale)) {
+            return Some(step);
         }
 
         // A restart delay keeps the new task from starting.
