@@ -120,6 +120,8 @@ pub enum Feature {
     RetentionFloors,
     /// The password of a backup target can change.
     PasswordChanges,
+    /// The store itself keeps a service from losing its secrets and configs.
+    GuardedPayloads,
 }
 
 impl Feature {
@@ -173,7 +175,8 @@ impl Feature {
             Self::BlockedUpdates
             | Self::EndedTasks
             | Self::RetentionFloors
-            | Self::PasswordChanges => 5,
+            | Self::PasswordChanges
+            | Self::GuardedPayloads => 5,
         }
     }
 

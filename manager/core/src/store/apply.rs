@@ -258,8 +258,32 @@ impl Store {
         self.put_indexed(now, after.into())
     }
 
+    /// A deployment is planned beside the requests of users, one of which may have removed a secret or config since.
+    fn check_payloads(&self, before: Option<&Service>, after: &Service) -> Result<(), ApplyError> {
+        let payloads = |service: &Service| {
+            let container = &service.spec.task.container;
+            let secrets = container
+                .secrets
+                .iter()
+                .map(|one| ObjectKey::Secret(one.id));
+            let configs = container
+                .configs
+                .iter()
+                .map(|one| ObjectKey::Config(one.id));
+            Vec::from_iter(secrets.chain(configs))
+        };
+        let is_lost = |key: &ObjectKey| {
+            self.get(*key).is_none() && before.is_none_or(|old| !payloads(old).contains(key))
+        };
+        match payloads(after).into_iter().find(is_lost) {
+            Some(key) if self.allows(Feature::GuardedPayloads) => Err(ApplyError::Missing { key }),
+            _ => Ok(()),
+        }
+    }
+
     fn set_service(&mut self, now: Timestamp, mut after: Service) -> Result<(), ApplyError> {
         let before = self.service(after.id).cloned();
+        self.check_payloads(before.as_deref(), &after)?;
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if let Some(old) = before.as_ref() {
             share_specs(&mut after, old);
@@ -575,6 +599,13 @@ impl Store {
             }
             ObjectKey::Service(id) => Some(ObjectKey::Task(self.tasks_of_service(id).next()?.id)),
             ObjectKey::Network(id) => self.user_of_network(id),
+            _ if !self.allows(Feature::GuardedPayloads) => None,
+            ObjectKey::Secret(id) => Some(ObjectKey::Service(
+                self.services_using_secret(id).next()?.id,
+            )),
+            ObjectKey::Config(id) => Some(ObjectKey::Service(
+                self.services_using_config(id).next()?.id,
+            )),
             _ => None,
         }
     }

@@ -1,10 +1,13 @@
 //! Other commands during and after a deployment.
 
 use shoal_proto::rollout::Steering;
+use shoal_proto::spec::{FileTarget, SecretReference, SecretSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::*;
 use crate::reconcile::Dirty;
+use crate::store::change::{Change, ObjectKey};
+use crate::testing::with_task;
 
 #[test]
 fn a_finished_deployment_undoes_nothing() {
@@ -143,4 +146,41 @@ fn a_running_migration_is_not_pruned() {
         .report(shop.tasks("migrate")[0], TaskState::Complete);
     shop.deploy();
     assert!(!shop.has("migrate"));
+}
+
+#[test]
+fn a_secret_and_its_first_user_are_planned_at_once_and_only_the_first_plan_applies() {
+    for is_removed_first in [false, true] {
+        let mut world = World::new(1);
+        let secret = SecretSpec {
+            name: "password".into(),
+            data: vec![1],
+            ..SecretSpec::default()
+        };
+        world.request(ControlRequest::CreateSecret(secret)).unwrap();
+        let id = world.store.secret_by_name("password").unwrap().id;
+        let mut store = world.store.clone();
+
+        let web = world.create(with_task(replicated("web", 1), |task| {
+            task.container.secrets = vec![SecretReference {
+                id,
+                name: "password".into(),
+                target: FileTarget {
+                    name: "password".into(),
+                    ..FileTarget::default()
+                },
+            }];
+        }));
+        let mut plans = [
+            Change::create(Service::clone(&world.service(web))),
+            Change::delete(ObjectKey::Secret(id)),
+        ];
+        plans.rotate_left(usize::from(is_removed_first));
+        let applied = plans.map(|change| {
+            store
+                .apply(store.version() + 1, world.now, &[change])
+                .is_ok()
+        });
+        assert_eq!(applied, [true, false]);
+    }
 }
