@@ -19,9 +19,12 @@ const ECHO: &str = r"mkdir /www/cgi-bin
 printf '#!/bin/sh\ntouch /asked; sleep ${QUERY_STRING:-0}; echo; env\n' >/www/cgi-bin/index.cgi
 busybox chmod +x /www/cgi-bin/index.cgi; exec httpd -f -h /www";
 
-/// Writes the path of each request to a file that all tasks share. Its stop signal ends it at once.
+/// Writes the path of each request to a file that all tasks share. Its stop signal ends it at once. The outer server
+/// reads the body first, because curl 7.88 misses an answer by HTTP/2 that arrives before it has sent the body.
 const COUNTER: &str = "user root; daemon off; pid /tmp/pid; error_log stderr; events {}
-http { log_format path $uri; access_log /shared/arrived path; server { listen 80; return 204; } }";
+http { log_format path $uri; access_log off;
+server { listen 80; access_log /shared/arrived path; location / { proxy_pass http://unix:/tmp/inner; } }
+server { listen unix:/tmp/inner; return 204; } }";
 
 struct Site {
     lab: Lab,
