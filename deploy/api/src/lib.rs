@@ -13,6 +13,9 @@
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
 //!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
 
+// An optimised build computes the layouts of deeply nested futures.
+#![recursion_limit = "256"]
+
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;

@@ -2,6 +2,9 @@
 //!
 //! Each part takes the handles that it needs, and starts no loop itself: `deploy/src/daemon/operations.rs` does.
 
+// An optimised build computes the layouts of deeply nested futures.
+#![recursion_limit = "256"]
+
 pub mod admission;
 pub mod advisories;
 pub mod audit;
