@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_engine_sys::netlink::tcp::States;
 use shoal_proto::error::chain;
 use tokio::time::{Instant, sleep};
 
@@ -78,7 +77,7 @@ async fn deliver(inner: &Inner, container: &Container, deadline: Instant) {
 }
 
 async fn has_bytes(inner: &Inner, container: &Container) -> bool {
-    match sockets::in_sandbox(inner, container, States::CLOSING).await {
+    match sockets::closing(inner, container).await {
         // An idle connection to a vanished peer has only the end of its stream left.
         Ok(closing) => closing.iter().any(|socket| socket.unconfirmed_bytes > 1),
         Err(error) => {

@@ -23,21 +23,42 @@ pub(super) async fn listens(inner: &Arc<Inner>, container: &Container) -> io::Re
         return spawn_blocking(move || listens_on_host(&cgroup)).await?;
     }
 
-    let listeners = in_sandbox(inner, container, States::LISTENING).await?;
+    let listeners = in_sandbox(inner, container, || list(States::LISTENING)).await?;
     Ok(!listeners.is_empty())
+}
+
+/// Returns the connections that the program has closed, and whose end the peer has not confirmed.
+pub(super) async fn closing(inner: &Inner, container: &Container) -> io::Result<Vec<Socket>> {
+    // The kernel walks the connections of the whole host for this list, which would delay every update.
+    let find = || match count_in_use() {
+        Some(count) if count <= list(States::LISTENING)?.len() => Ok(Vec::new()),
+        _ => list(States::CLOSING),
+    };
+    in_sandbox(inner, container, find).await
+}
+
+/// Returns the number of TCP listeners and connections in this thread's namespace, with those that no process has open.
+fn count_in_use() -> Option<usize> {
+    let count = |(file, prefix): (&str, &str)| {
+        let text = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).ok()?;
+        let line = text.lines().find_map(|line| line.strip_prefix(prefix))?;
+        line.split(' ').next()?.parse::<usize>().ok()
+    };
+    let counters = [("sockstat", "TCP: inuse "), ("sockstat6", "TCP6: inuse ")];
+    counters.into_iter().map(count).sum()
 }
 
 /// Returns the sockets in the container's own network namespace. Those on loopback addresses are left out: no client
 /// reaches them, and one belongs to the embedded DNS server.
-pub(super) async fn in_sandbox(
+async fn in_sandbox(
     inner: &Inner,
     container: &Container,
-    states: States,
+    find: fn() -> io::Result<Vec<Socket>>,
 ) -> io::Result<Vec<Socket>> {
     let Some(sandbox) = inner.networks.sandbox(&container.id) else {
         return Ok(Vec::new());
     };
-    let read = move || Namespace::open(&sandbox.path)?.enter(|| list(states))?;
+    let read = move || Namespace::open(&sandbox.path)?.enter(find)?;
     let mut sockets = spawn_blocking(read).await??;
     sockets.retain(|socket| !socket.local_addr.is_loopback());
     Ok(sockets)
