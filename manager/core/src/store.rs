@@ -64,7 +64,7 @@ pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
 pub use old::homes::Home;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
-pub(crate) use stacks::stack_name;
+pub(crate) use stacks::{payloads, stack_name};
 pub use volumes::Ties;
 pub(crate) use volumes::{attracts, handed_over, nodes_of, shares_volume};
 

@@ -22,6 +22,7 @@ use super::Store;
 use super::log::Event;
 use super::newer::Restrict;
 use super::old::first_release;
+use super::stacks::payloads;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
     TaskPatch,
@@ -260,22 +261,11 @@ impl Store {
 
     /// A deployment is planned beside the requests of users, one of which may have removed a secret or config since.
     fn check_payloads(&self, before: Option<&Service>, after: &Service) -> Result<(), ApplyError> {
-        let payloads = |service: &Service| {
-            let container = &service.spec.task.container;
-            let secrets = container
-                .secrets
-                .iter()
-                .map(|one| ObjectKey::Secret(one.id));
-            let configs = container
-                .configs
-                .iter()
-                .map(|one| ObjectKey::Config(one.id));
-            Vec::from_iter(secrets.chain(configs))
-        };
         let is_lost = |key: &ObjectKey| {
-            self.get(*key).is_none() && before.is_none_or(|old| !payloads(old).contains(key))
+            let is_kept = |old: &Service| payloads(&old.spec).any(|own| own == *key);
+            self.get(*key).is_none() && !before.is_some_and(is_kept)
         };
-        match payloads(after).into_iter().find(is_lost) {
+        match payloads(&after.spec).find(is_lost) {
             Some(key) if self.allows(Feature::GuardedPayloads) => Err(ApplyError::Missing { key }),
             _ => Ok(()),
         }

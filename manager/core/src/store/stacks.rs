@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::id::{ClusterId, StackId};
 use shoal_proto::object::Service;
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackState};
 use shoal_proto::time::Timestamp;
 
@@ -24,6 +25,20 @@ pub(crate) fn stack_name(object: &Object) -> Option<&str> {
 
 fn membership(object: &Object) -> Option<(StackId, ObjectKey)> {
     Some((StackId::of(stack_name(object)?), object.key()))
+}
+
+/// Returns the secrets and configs of a spec.
+pub(crate) fn payloads(spec: &ServiceSpec) -> impl Iterator<Item = ObjectKey> {
+    let container = &spec.task.container;
+    let secrets = container
+        .secrets
+        .iter()
+        .map(|one| ObjectKey::Secret(one.id));
+    let configs = container
+        .configs
+        .iter()
+        .map(|one| ObjectKey::Config(one.id));
+    secrets.chain(configs)
 }
 
 impl Store {

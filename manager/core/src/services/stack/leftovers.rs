@@ -8,8 +8,8 @@ use shoal_proto::stack::{Stack, StackSpec, VERSION_OF_LABEL};
 
 use super::Action;
 use crate::services::validate;
-use crate::store::Store;
 use crate::store::change::{Change, Object, ObjectKey};
+use crate::store::{Store, payloads};
 
 /// Returns whether the removal of a member was requested.
 pub(super) fn is_removed(member: &Object) -> bool {
@@ -90,22 +90,9 @@ fn definitions(file: &StackSpec) -> impl Iterator<Item = ObjectKey> {
 }
 
 fn references(spec: &ServiceSpec) -> impl Iterator<Item = ObjectKey> {
-    let task = &spec.task;
-    let networks = task
-        .networks
-        .iter()
-        .map(|one| ObjectKey::Network(one.target));
-    let secrets = task
-        .container
-        .secrets
-        .iter()
-        .map(|one| ObjectKey::Secret(one.id));
-    let configs = task
-        .container
-        .configs
-        .iter()
-        .map(|one| ObjectKey::Config(one.id));
-    networks.chain(secrets).chain(configs)
+    let networks = spec.task.networks.iter();
+    let networks = networks.map(|one| ObjectKey::Network(one.target));
+    networks.chain(payloads(spec))
 }
 
 fn name_in_file<'a>(name: &'a str, labels: &'a Labels) -> &'a str {
