@@ -377,8 +377,12 @@ impl Containers {
     /// which takes longer.
     pub async fn inspect(&self, id: &str, size: bool) -> Result<ContainerInspect, Failure> {
         let container = self.find_started(id).await?;
-        restart::await_restart(&container).await;
         let mut inspected = inspect::inspect(&self.inner, &container);
+        // The answer itself decides, because a restart can stop the container right after any earlier look.
+        if !inspected.state.running {
+            restart::await_restart(&container).await;
+            inspected = inspect::inspect(&self.inner, &container);
+        }
         if size {
             let written = inspect::writable_size(&self.inner, &container).await;
             let below = inspect::image_size(&self.inner, &container);

@@ -58,7 +58,5 @@ fn unless_done(step: Result<(), Failure>) -> Result<(), Failure> {
 pub(super) async fn await_restart(container: &Container) {
     const LONGEST: Duration = Duration::from_secs(5);
 
-    if !container.phase().is_running() {
-        drop(tokio::time::timeout(LONGEST, container.restarts.in_progress.write()).await);
-    }
+    drop(tokio::time::timeout(LONGEST, container.restarts.in_progress.write()).await);
 }
