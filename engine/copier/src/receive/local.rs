@@ -143,18 +143,17 @@ impl Original {
             copy.size = size;
             copy.is_written = true;
         }
-        match rustix::fs::ioctl_ficlone(&copy.file, file) {
-            Ok(()) => {
-                copy.size = copy.file.metadata()?.len();
-                copy.is_written = true;
-                return Ok(true);
-            }
-            // Btrfs refuses single files, such as those without copy-on-write.
-            Err(Errno::INVAL) => {}
-            Err(Errno::NOTSUP | Errno::XDEV | Errno::NOTTY) => self.may_clone = false,
-            Err(error) => return Err(error.into()),
-        }
-        Ok(false)
+        let cloned = rustix::fs::ioctl_ficlone(&copy.file, file);
+        // A clone that has failed halfway may have changed the copy.
+        let size = copy.file.metadata()?.len();
+        copy.is_written |= cloned.is_ok() || size != copy.size;
+        copy.size = size;
+        // Other errors concern one file: Btrfs refuses those without copy-on-write, and ZFS those with new writes.
+        self.may_clone = !matches!(
+            cloned,
+            Err(Errno::NOTSUP | Errno::XDEV | Errno::NOTTY | Errno::NOSYS)
+        );
+        Ok(cloned.is_ok())
     }
 
     /// Writes the pages that differ, and returns their size.
@@ -237,4 +236,35 @@ fn differences(block: &[u8], other: &[u8]) -> Vec<std::ops::Range<usize>> {
         }
     }
     runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_refused_clone_leaves_the_file_to_a_copy() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rows");
+        std::fs::write(&path, "orders").unwrap();
+        let mut original = Original {
+            tree: Tree::open(folder.path()).unwrap(),
+            flusher: Flusher::default(),
+            is_resumed: false,
+            may_clone: true,
+            present: Vec::new(),
+        };
+        // Every file system refuses a clone into a file that is open for appending, with EBADF.
+        let mut options = File::options();
+        options.create(true).append(true);
+        let mut copy = Patch {
+            file: options.open(folder.path().join("copy")).unwrap(),
+            size: 0,
+            is_written: false,
+        };
+
+        let file = File::open(path).unwrap();
+        assert!(!original.clone_file(&file, &mut copy).unwrap());
+        assert!(original.may_clone);
+    }
 }
