@@ -28,7 +28,7 @@ pub(super) fn plan<'a>(orders: &Orders, copies: &'a Copies) -> Vec<Step<'a>> {
     let steps = orders
         .records
         .all()
-        .filter_map(|record| step(record, copies));
+        .filter_map(|record| step(record, orders, copies));
     spent
         .map(|copy| (copy, Action::DropTombstone))
         .chain(steps)
@@ -45,11 +45,11 @@ fn keeps_tombstone(tombstone: &CopyReport, orders: &Orders, copies: &Copies) -> 
     })
 }
 
-fn step<'a>(record: &VolumeRecord, copies: &'a Copies) -> Option<Step<'a>> {
+fn step<'a>(record: &VolumeRecord, orders: &Orders, copies: &'a Copies) -> Option<Step<'a>> {
     let open = Action::Open(record.mark);
     if let Duty::Hold { origin, .. } = record.duty {
         if let Origin::Point { at } = origin
-            && let Some(step) = replace(record, at, copies)
+            && let Some(step) = replace(record, common_point(orders, at, copies), copies)
         {
             return Some(step);
         }
@@ -68,6 +68,21 @@ fn step<'a>(record: &VolumeRecord, copies: &'a Copies) -> Option<Step<'a>> {
         _ => return None,
     };
     Some((copy, action))
+}
+
+/// Returns the time at which the volumes of one promotion open. The node may have updated some of their standby copies
+/// since the report that the leader has read.
+fn common_point(orders: &Orders, at: Timestamp, copies: &Copies) -> Timestamp {
+    let is_promoted = |record: &&VolumeRecord| matches!(record.duty, Duty::Hold { origin, .. } if origin == Origin::Point { at });
+    let group = Vec::from_iter(orders.records.all().filter(is_promoted));
+    let times = group
+        .iter()
+        .filter_map(|record| copies.point(record, at)?.state.point_for(at));
+    let has = |record: &&VolumeRecord, time| copies.point(record, time).is_some();
+    let latest = times
+        .max()
+        .filter(|time| group.iter().all(|record| has(record, *time)));
+    latest.unwrap_or(at)
 }
 
 /// Returns the next step by which a point takes the place of the visible copy. Without the point, that copy stays.

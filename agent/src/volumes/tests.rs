@@ -439,3 +439,30 @@ async fn data_is_set_aside_only_when_the_ordered_point_is_there() {
         }
     }
 }
+
+#[test]
+fn the_volumes_of_a_promotion_open_at_one_time_although_the_leader_knew_an_older_one() {
+    let time = shoal_proto::time::Timestamp;
+    let record = |(name, id): (&str, VolumeId)| VolumeRecord {
+        name: name.into(),
+        mark: Mark { id, epoch: 2 },
+        duty: hold_from(Origin::Point { at: time(5) }),
+        ordered_in: 1,
+        images: Vec::new(),
+    };
+    let standby = |(name, id, at): (&str, VolumeId, i64)| CopyReport {
+        name: name.into(),
+        mark: Some(Mark { id, epoch: 1 }),
+        ..copy(1, CopyState::Standby { at: time(at) })
+    };
+    let orders = Orders::new(1, [("data", ID), ("logs", OTHER)].map(record));
+    let copies = [("data", ID, 6), ("logs", OTHER, 5), ("logs", OTHER, 6)];
+    let copies = Copies::of(copies.map(standby).into());
+
+    let opened = Vec::from_iter(
+        plan::plan(&orders, &copies)
+            .iter()
+            .map(|(copy, _)| copy.state),
+    );
+    assert_eq!(opened, [CopyState::Standby { at: time(6) }; 2]);
+}
