@@ -27,6 +27,7 @@ use shoal_model::{
 };
 use shoal_runtime::cgroup::Cgroup;
 
+mod anonymous_data;
 pub mod api;
 pub(crate) mod archive;
 pub mod attach;

@@ -75,7 +75,7 @@ use plugins::Plugins;
 pub(crate) use record::AccessGuard;
 use record::{Known, Record};
 pub use shoal_proto::volume::Description;
-pub use spare::{Role, Spare};
+pub use spare::{Role, Shadows, Spare};
 pub use transfer::{Incoming, Outgoing, Progress};
 pub use usage::CopyUsage;
 

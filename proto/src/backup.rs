@@ -1,16 +1,19 @@
 //! Backups and standby copies of volumes: their settings, their targets, and the record of their runs.
 
+pub mod check;
 pub mod order;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, ProtectionId, VolumeId};
-use crate::object::Meta;
+use self::check::{Checks, Finding, Inspection};
+use crate::codec::is_default;
+use crate::id::{NodeId, ProtectionId, ServiceId, VolumeId};
+use crate::object::{Meta, Volume};
 use crate::spec::ServiceSpec;
 use crate::time::Timestamp;
 
@@ -40,12 +43,58 @@ impl BackupSpec {
         *self == Self::default()
     }
 
+    pub const fn cover(&self) -> Cover {
+        Cover {
+            backups: self.target.is_some(),
+            copies: self.copies > 0,
+        }
+    }
+
     pub fn pause_limit(&self) -> Duration {
         self.pause.unwrap_or(DEFAULT_PAUSE)
     }
 
     pub fn copy_every(&self) -> Duration {
         self.copy_period.unwrap_or(DEFAULT_COPY_PERIOD)
+    }
+}
+
+/// The ways in which a volume is protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Cover {
+    pub backups: bool,
+    pub copies: bool,
+}
+
+impl Cover {
+    pub const ALL: Self = Self {
+        backups: true,
+        copies: true,
+    };
+
+    pub const fn with(self, other: Self) -> Self {
+        Self {
+            backups: self.backups || other.backups,
+            copies: self.copies || other.copies,
+        }
+    }
+
+    pub const fn without(self, other: Self) -> Self {
+        Self {
+            backups: self.backups && !other.backups,
+            copies: self.copies && !other.copies,
+        }
+    }
+
+    /// Returns the words for users; `None` if there is no protection.
+    pub const fn name(self) -> Option<&'static str> {
+        match (self.backups, self.copies) {
+            (true, true) => Some("backups and standby copies"),
+            (true, false) => Some("backups"),
+            (false, true) => Some("standby copies"),
+            (false, false) => None,
+        }
     }
 }
 
@@ -205,6 +254,36 @@ pub struct Target {
     pub time_zone: Option<String>,
     pub keep: Retention,
     pub has_state: bool,
+    /// Restic's id; empty for a target of release 0.4 until its next run. Like the following fields, it needs
+    /// `Feature::SoundBackups`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repository_id: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub checks: Checks,
+    /// Restic's extended options, each as `KEY=VALUE`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: Vec<String>,
+}
+
+impl Target {
+    /// Returns a target with the default settings, which has not passed its test.
+    pub fn at(location: Location) -> Self {
+        Self {
+            location,
+            restic: Arc::default(),
+            password: Hidden::default(),
+            former_passwords: Vec::new(),
+            node_password: Hidden::default(),
+            node_key: None,
+            schedule: DEFAULT_SCHEDULE.to_owned(),
+            time_zone: None,
+            keep: Retention::default(),
+            has_state: true,
+            repository_id: String::new(),
+            checks: Checks::default(),
+            options: Vec::new(),
+        }
+    }
 }
 
 /// The runs for one service, or for the cluster's state. It outlasts its service, which may be deployed again.
@@ -216,6 +295,16 @@ pub struct Protection {
     pub service: String,
     /// By the number of the slot, or by the node of a global service. The cluster has one part for each target.
     pub parts: BTreeMap<String, Part>,
+    /// By the id of the repository. Only the cluster's record has these, and they outlast their target. Like the
+    /// following fields, they need `Feature::SoundBackups`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub inspections: BTreeMap<String, Inspection>,
+    /// Times of the last trial restores, by the id of the snapshot.
+    #[serde(skip_serializing_if = "is_default")]
+    pub trials: BTreeMap<String, Timestamp>,
+    /// Mount points of the anonymous volumes whose data a user does not want saved.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accepted_paths: BTreeSet<String>,
 }
 
 impl Protection {
@@ -239,6 +328,8 @@ pub enum Chore {
     Copy,
     /// Removes the backups of a target that no retention keeps.
     Prune,
+    /// Checks the repository of a target. Needs `Feature::SoundBackups`.
+    Check,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -255,6 +346,37 @@ pub struct Runs {
     /// `None` unless the last run has failed.
     pub failure: Option<FailedRuns>,
     pub is_late: bool,
+    /// Id of the repository that has the backups; empty if that is the present one of the target. Like the following
+    /// fields, it needs `Feature::SoundBackups`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub repository_id: String,
+    /// Whether the repository may lack the backups of earlier runs, because it was replaced or repaired.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_missing: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub contents: Contents,
+}
+
+/// The data that the last point has found, and the data that it has left out.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Contents {
+    /// The volumes of the last good run, each with its epoch.
+    pub epochs: BTreeMap<VolumeId, u64>,
+    /// Names of the volumes that had data.
+    pub filled: BTreeSet<String>,
+    /// Names of the volumes that have become empty. They stay out of the backups until a user accepts that.
+    pub emptied: BTreeSet<String>,
+    /// Mount points of the anonymous volumes that had data.
+    pub anonymous: BTreeSet<String>,
+}
+
+impl Contents {
+    /// Returns whether a restore or a promotion has replaced the data of a volume since that run.
+    pub fn is_replaced(&self, volume: &Volume) -> bool {
+        let saved = self.epochs.get(&volume.id);
+        saved.is_some_and(|epoch| *epoch < volume.replaced_in)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,6 +409,13 @@ pub enum BackupRequest {
         /// Time of the copy, which the user has accepted.
         at: Timestamp,
     },
+    /// Accepts that the volumes of a service have lost a protection. This request and `Finding` need
+    /// `Feature::SoundBackups`.
+    Accept {
+        service: ServiceId,
+        /// `None` accepts the end of all protection, and also empty volumes, anonymous volumes and lost writes.
+        only: Option<Cover>,
+    },
     /// Ends the caution of a cluster that was restored from a target.
     Confirm,
     /// Makes the data that a node has restored the current one. Not part of the user API, like all that follow.
@@ -303,6 +432,10 @@ pub enum BackupRequest {
         step: PasswordStep,
     },
     Note(Box<RunNote>),
+    Finding {
+        repository_id: String,
+        finding: Finding,
+    },
     /// Stores what the passing of time and changes of services and nodes mean for the records and the standbys.
     Review,
 }
@@ -327,6 +460,12 @@ pub struct RunNote {
     pub has_point_failed: bool,
     /// The time and the size of the data, or the reason of the failure.
     pub result: Result<(Timestamp, u64), String>,
+    /// Empty if the run has opened no repository, or its node has not named it.
+    #[serde(default)]
+    pub repository_id: String,
+    /// `None` if the run has taken no point of volumes.
+    #[serde(default)]
+    pub contents: Option<Contents>,
 }
 
 #[cfg(test)]

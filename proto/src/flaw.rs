@@ -88,6 +88,8 @@ flaws! {
     IncompleteDisplaces,
     /// A message leaves its outbox although the receiver has refused it.
     LostMessage,
+    /// A target counts as sound although a check has found it damaged.
+    IgnoredDamage,
 }
 
 impl Flaw {

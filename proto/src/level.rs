@@ -122,6 +122,8 @@ pub enum Feature {
     PasswordChanges,
     /// The store itself keeps a service from losing its secrets and configs.
     GuardedPayloads,
+    /// The store knows the repositories of backups with their damage, and the protection and losses of each volume.
+    SoundBackups,
 }
 
 impl Feature {
@@ -176,7 +178,8 @@ impl Feature {
             | Self::EndedTasks
             | Self::RetentionFloors
             | Self::PasswordChanges
-            | Self::GuardedPayloads => 5,
+            | Self::GuardedPayloads
+            | Self::SoundBackups => 5,
         }
     }
 

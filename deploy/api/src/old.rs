@@ -6,8 +6,8 @@
 use http::Method;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::old::requests::{
-    BACKUPS, HOSTS, IMAGES, IMPORTS, Need, PASSWORDS, PROBLEMS, ROLLOUTS, ROUTES, STACKS, VOLUMES,
-    meet,
+    BACKUPS, HOSTS, IMAGES, IMPORTS, Need, PASSWORDS, PROBLEMS, ROLLOUTS, ROUTES, SOUNDNESS,
+    STACKS, VOLUMES, meet,
 };
 
 use crate::access::Directory;
@@ -31,10 +31,17 @@ fn needs_of(method: &Method, pattern: &str) -> &'static [Need] {
         ]
         | ["nodes", _, "drain"] => &[ROLLOUTS],
         ["backup-targets", _, "password"] => &[BACKUPS, PASSWORDS],
+        ["backup-targets", _, "repair"] | ["volumes", _, "try"] | ["services", _, "accept"] => {
+            &[BACKUPS, SOUNDNESS]
+        }
         ["backup-targets", ..]
         | ["backups"]
         | ["services", _, "backup"]
-        | ["volumes", _, "restore" | "standby" | "promote"]
+        | [
+            "volumes",
+            _,
+            "restore" | "restore-id" | "standby" | "promote",
+        ]
         | ["site", "restore-volumes" | "confirm"] => &[BACKUPS],
         ["volumes", ..] | ["nodes", _, "volumes"] => &[VOLUMES],
         ["routes", _, "retry"] => &[ROUTES],
@@ -115,7 +122,7 @@ mod tests {
     /// A renamed route would silently lose its row.
     #[test]
     fn each_level_refuses_the_routes_of_the_later_ones() {
-        assert_eq!([2, 3, 4, 5].map(refused_at), [40, 25, 2, 0]);
+        assert_eq!([2, 3, 4, 5].map(refused_at), [44, 29, 5, 0]);
     }
 
     #[test]

@@ -42,12 +42,19 @@ pub(crate) async fn mark(path: &str, token: &str, writes: bool) -> Result<(), Fa
     )))
 }
 
-pub(crate) fn is_key_id(text: &str) -> bool {
+/// Restic cannot remove a snapshot that it cannot read.
+pub(crate) async fn remove_snapshot(path: &str, id: &str) -> Result<(), Failure> {
+    let removed = tokio::fs::remove_file(Path::new(path).join("snapshots").join(id)).await;
+    removed.map_err(|error| unusable(path, &error))
+}
+
+/// Returns whether the text can name a key or another file of a repository.
+pub(crate) fn is_id(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn is_key_file(name: &str) -> bool {
-    name == "config" || name.strip_prefix("keys/").is_some_and(is_key_id)
+    name == "config" || name.strip_prefix("keys/").is_some_and(is_id)
 }
 
 /// Adds the missing files, and returns all. A manager can thus make the keys for a folder on a worker.

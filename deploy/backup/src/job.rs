@@ -16,6 +16,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// Pause between two looks at copies that another order uses.
 const TURN: Duration = Duration::from_millis(100);
 
+/// Begins each failure for a lack of space or inodes.
+pub(crate) const NO_ROOM: &str = "the node's disk has no room";
+
 /// The means that a node has only while it is in a cluster.
 pub trait Membership: Send + Sync + 'static {
     /// Gets an image from other nodes or from its registry.
@@ -39,6 +42,7 @@ struct Status {
     step: String,
     bytes: Option<ReadBytes>,
     pause: Duration,
+    has_found_damage: bool,
 }
 
 /// Work is never dropped, because threads and containers could outlast the copies that they write. It watches `cancel`.
@@ -86,6 +90,14 @@ impl Job {
 
     pub(crate) fn pause(&self) -> Duration {
         self.status.lock().pause
+    }
+
+    pub(crate) fn note_damage(&self) {
+        self.status.lock().has_found_damage = true;
+    }
+
+    pub(crate) fn has_found_damage(&self) -> bool {
+        self.status.lock().has_found_damage
     }
 
     /// Begins a step of the copier. Its control is cancelled with the order, and when the guard is dropped.
@@ -193,8 +205,8 @@ pub fn copy_failure(error: Error) -> Failure {
             free,
             reserve,
         } => Failure::conflict(format!(
-            "the node's disk has no room for a copy of the data: it needs {needed} more {unit}, and of {free} free \
-             {unit}, {reserve} stay in reserve; free some space there"
+            "{NO_ROOM} for a copy of the data: it needs {needed} more {unit}, and of {free} free {unit}, {reserve} \
+             stay in reserve; free some space there"
         )),
         _ => Failure::unavailable(chain(&error)),
     }

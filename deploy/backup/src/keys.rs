@@ -11,7 +11,7 @@ use shoal_proto::backup::order::{Outcome, Repository};
 use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::{ErrorKind, Failure};
 
-use crate::folder::{is_key_id, make_folder};
+use crate::folder::{is_id, make_folder};
 use crate::job::Job;
 use crate::repository::Restic;
 use crate::restic::{Call, NEW_PASSWORD, WRONG_PASSWORD};
@@ -157,7 +157,7 @@ pub(crate) async fn remove(job: &Job, repository: &Repository, id: &str) -> Resu
 
 /// Returns the id of a key in restic's output.
 fn named(output: &str) -> Result<String, Failure> {
-    let id = output.split_whitespace().find(|word| is_key_id(word));
+    let id = output.split_whitespace().find(|word| is_id(word));
     id.map(str::to_owned)
         .ok_or_else(|| Failure::unavailable("restic has not named the key"))
 }

@@ -11,15 +11,19 @@
 //! - An order lasts as long as its request. The node keeps no state of it, and a new leader simply orders again.
 //! - An order that makes a copy then offers it, until its request ends. Further orders name the offer by its ticket.
 
+mod check;
+mod damage;
 mod files;
 mod folder;
 mod job;
 mod keys;
 mod offer;
 mod point;
+mod repair;
 mod repository;
 mod restic;
 mod restore;
+mod room;
 mod standby;
 mod worker;
 

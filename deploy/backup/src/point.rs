@@ -21,13 +21,13 @@ const SHORT_PASS: Duration = Duration::from_secs(1);
 
 type Pairs = Arc<Vec<(Outgoing, Arc<Spare>)>>;
 
-/// Gives the items their descriptions. Returns the size of the data, and the moment of the freeze.
+/// Gives the items their descriptions. Returns the size of each, and the moment of the freeze.
 pub(crate) async fn of_volumes(
     job: &Job,
     items: &mut [Item],
     shadows: &[Arc<Spare>],
     pause_limit: Duration,
-) -> Result<(u64, Instant), Failure> {
+) -> Result<(Vec<u64>, Instant), Failure> {
     let mut pairs = Vec::new();
     for (item, shadow) in items.iter_mut().zip(shadows) {
         let store = job.engine.volumes().store();
@@ -85,10 +85,10 @@ async fn copy(pairs: &Pairs, pass: Pass, control: &Control) -> Result<Vec<Mirror
     .await
 }
 
-async fn finish(copies: Vec<Mirrored>, control: &Control) -> Result<u64, Failure> {
+async fn finish(copies: Vec<Mirrored>, control: &Control) -> Result<Vec<u64>, Failure> {
     let control = control.clone();
     let size = move |copy: Mirrored| Ok(copy.finish(&control).map_err(copy_failure)?.total_bytes);
-    blocking(move || copies.into_iter().map(size).sum()).await
+    blocking(move || copies.into_iter().map(size).collect()).await
 }
 
 fn too_long(limit: Duration) -> Failure {

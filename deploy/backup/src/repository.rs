@@ -4,6 +4,7 @@
 //! Commands that only read take no lock. So a rehearsal changes nothing, and the lock of a killed run never holds up a
 //! restore.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use shoal_proto::backup::order::{Outcome, Repository, Saved};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
+use crate::check;
 use crate::job::Job;
 use crate::restic::{self, Call, DATA, Exit, LOCKED};
 
@@ -19,12 +21,16 @@ use crate::restic::{self, Call, DATA, Exit, LOCKED};
 const OLDEST_VERSION: (u32, u32) = (0, 18);
 const LISTING: Duration = Duration::from_mins(5);
 const INCOMPLETE: i64 = 3;
-/// Number of snapshots on one command line.
-const BATCH: usize = 1000;
+/// Number of ids on one command line.
+pub(crate) const BATCH: usize = 1000;
+/// Restic cuts a run of zeros into blobs of this size, and restores them as holes.
+const ZEROS_BYTES: u64 = 512 << 10;
+/// The SHA-256 of such a blob.
+const ZEROS_ID: &str = "07854d2fef297a06ba81685e660c332de36d5d18d546927d30daad6d7fda1541";
 
 pub(crate) struct Restic<'a> {
-    job: &'a Job,
-    repository: &'a Repository,
+    pub(crate) job: &'a Job,
+    pub(crate) repository: &'a Repository,
 }
 
 #[derive(Default, Deserialize)]
@@ -48,6 +54,21 @@ impl<'a> Restic<'a> {
 
     pub(crate) async fn output(&self, call: &Call<'_>) -> Result<String, Failure> {
         self.run(call).await?.success(self.repository)
+    }
+
+    /// Runs `find` with these words. Returns how often each line with the given beginning has come.
+    pub(crate) async fn find(
+        &self,
+        words: &str,
+        counted: &str,
+    ) -> Result<BTreeMap<String, u64>, Failure> {
+        let call = Call {
+            counted: Some(counted),
+            ..Call::of(&format!("find --no-lock {words}"))
+        };
+        let mut exit = self.run(&call).await?;
+        let counts = std::mem::take(&mut exit.counts);
+        exit.success(self.repository).map(|_| counts)
     }
 
     /// Removes the locks that killed runs have left half an hour ago, and waits for the others.
@@ -121,10 +142,12 @@ impl<'a> Restic<'a> {
     ) -> Result<(), Failure> {
         self.job.begin("restoring and verifying");
         let names = Vec::from_iter(data.iter().map(|(name, _)| *name));
-        let mut call = restore_call("--sparse --verify", snapshot, &names);
+        // A label of SELinux belongs to its node, whose policy may refuse to set or remove it.
+        let flags = "--sparse --verify --exclude-xattr=security.selinux";
+        let mut call = restore_call(flags, snapshot, &names);
         call.data = data;
         call.writes_data = true;
-        self.output(&call).await.map(drop)
+        check::output_of_restore(self, &call).await.map(drop)
     }
 
     /// Returns the size of some volumes of a snapshot. Holes count.
@@ -136,7 +159,7 @@ impl<'a> Restic<'a> {
 
         self.job.begin("measuring the backup");
         let call = restore_call("--dry-run", snapshot, names);
-        let output = self.output(&call).await?;
+        let output = check::output_of_restore(self, &call).await?;
         let mut lines = output
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok());
@@ -145,10 +168,30 @@ impl<'a> Restic<'a> {
             .map_or(0, |planned: Planned| planned.total_bytes))
     }
 
-    pub(crate) async fn open(&self) -> Result<(), Failure> {
+    /// Returns the part of [`Self::size`] that takes no room.
+    pub(crate) async fn holes(&self, snapshot: &str, names: &[&str]) -> Result<u64, Failure> {
+        let words = format!("--snapshot={snapshot} --blob {ZEROS_ID}");
+        let files = self.find(&words, &format!(" ... in file {DATA}/")).await?;
+        let is_wanted = |path: &str| {
+            path.split_once('/')
+                .is_some_and(|(name, _)| names.contains(&name))
+        };
+        let wanted = files.iter().filter(|(path, _)| is_wanted(path));
+        Ok(wanted.map(|(_, blobs)| blobs * ZEROS_BYTES).sum())
+    }
+
+    /// Returns the id of the repository.
+    pub(crate) async fn open(&self) -> Result<String, Failure> {
+        #[derive(Deserialize)]
+        struct Config {
+            id: String,
+        }
+
         self.job.begin("opening the repository");
-        let call = Call::brief("cat config --no-lock");
-        self.output(&call).await.map(drop)
+        let output = self.output(&Call::brief("cat config --no-lock")).await?;
+        let config: Config =
+            serde_json::from_str(&output).map_err(|error| Failure::internal(&error))?;
+        Ok(config.id)
     }
 
     pub(crate) async fn list(&self) -> Result<Vec<Saved>, Failure> {
@@ -158,14 +201,6 @@ impl<'a> Restic<'a> {
             ..Call::of("snapshots --json --no-lock")
         };
         serde_json::from_str(&self.output(&call).await?).map_err(|error| Failure::internal(&error))
-    }
-
-    pub(crate) async fn check(&self, reads_data: bool) -> Result<(), Failure> {
-        self.job.begin("checking");
-        let mut call = Call::of("check --no-lock --quiet");
-        call.arguments
-            .extend(reads_data.then(|| "--read-data".to_owned()));
-        self.output(&call).await.map(drop)
     }
 
     /// Also removes the data of killed runs.

@@ -1,7 +1,10 @@
 //! Runs restic in a container, which sees only its cache, the target and the given copies.
 //!
 //! The password and the keys are files in memory, as a task's secrets are. No argument and no variable has them.
+//! The proxies can have passwords, too, so `inspect` does not show their variables.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,13 +19,16 @@ use shoal_proto::backup::order::Repository;
 use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::Failure;
 
-use crate::job::Job;
+use crate::job::{Job, blocking};
+use crate::room;
 
 /// The folder in the container that has a folder for each volume.
 pub(crate) const DATA: &str = "/data";
 pub(crate) const NEW_PASSWORD: &str = "/run/secrets/new-password";
 const PASSWORD: &str = "/run/secrets/password";
 const KEYS: &str = "/run/secrets/keys";
+/// Go trusts all files of this folder, beside the bundle of the image.
+const ROOTS: &str = "/etc/ssl/certs/shoal-node.pem";
 const FOLDER: &str = "/repository";
 const CACHE: &str = "/cache";
 /// Marks the containers, so that a new daemon finds those of the last one.
@@ -33,7 +39,11 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Time limit for a small question.
 const ANSWER: Duration = Duration::from_secs(30);
 const LONGEST_OUTPUT_BYTES: usize = 64 << 20;
+/// Restic's messages beyond this size are dropped. The beginning names the damaged files.
+const LONGEST_MESSAGES_BYTES: usize = 16 << 20;
 
+/// The exit code of all errors that have none of their own.
+pub(crate) const FAILED: i64 = 1;
 const NO_REPOSITORY: i64 = 10;
 pub(crate) const LOCKED: i64 = 11;
 pub(crate) const WRONG_PASSWORD: i64 = 12;
@@ -82,7 +92,7 @@ struct Line {
     bytes_done: u64,
 }
 
-fn message_of(line: &str) -> String {
+pub(crate) fn message_of(line: &str) -> String {
     match serde_json::from_str::<Line>(line) {
         Ok(json) => json
             .error
@@ -106,6 +116,8 @@ pub(crate) struct Call<'a> {
     pub(crate) limit: Option<Duration>,
     /// Whether a missing bucket ends the call at once. Restic would try it as it tries a silent server.
     pub(crate) needs_bucket: bool,
+    /// Only the lines of output with this beginning matter, and many are equal. `None` keeps the whole output.
+    pub(crate) counted: Option<&'a str>,
 }
 
 impl Call<'_> {
@@ -131,10 +143,27 @@ pub(crate) struct Exit {
     pub(crate) code: i64,
     /// Standard output without the lines of progress.
     pub(crate) output: String,
+    /// The number of times that each counted line has come, without its beginning.
+    pub(crate) counts: BTreeMap<String, u64>,
     errors: Tail,
+    messages: Vec<u8>,
 }
 
 impl Exit {
+    /// Returns standard error.
+    pub(crate) fn messages(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.messages)
+    }
+
+    fn take_line(&mut self, line: &str, counted: Option<&str>) {
+        let Some(beginning) = counted else {
+            return self.output.push_str(line);
+        };
+        if let Some(rest) = line.strip_prefix(beginning) {
+            *self.counts.entry(rest.trim_end().to_owned()).or_default() += 1;
+        }
+    }
+
     /// Restic has no exit code for a repository that exists.
     pub(crate) fn has_said(&self, word: &str) -> bool {
         String::from_utf8_lossy(&self.errors.0).contains(word)
@@ -180,11 +209,17 @@ pub(crate) async fn run(
         )));
     }
 
-    let containers = job.engine.containers();
-    let id = containers
-        .create(None, request(repository, call, cache))
-        .await?
-        .id;
+    let mut request = request(repository, call, cache);
+    if matches!(repository.location, Location::S3 { .. }) {
+        let engine = job.engine.clone();
+        let roots = blocking(move || Ok(engine.registry().host_authorities())).await?;
+        connect_as_node(
+            &mut request,
+            job.engine.registry().proxy_variables(),
+            &roots,
+        );
+    }
+    let id = job.engine.containers().create(None, request).await?.id;
     let exit = supervise(job, &id, repository, call).await;
     remove(&job.engine, &id).await;
     exit
@@ -214,7 +249,17 @@ async fn supervise(
 
     let mut exit = Exit::default();
     let limit = call.limit.unwrap_or(Duration::MAX);
-    let reading = tokio::time::timeout(limit, read(job, call, output, &mut exit));
+    let guarded = async {
+        let reading = read(job, call, output, &mut exit);
+        let Some((_, folder)) = call.data.first().filter(|_| call.writes_data) else {
+            return reading.await;
+        };
+        tokio::select! {
+            ended = reading => ended,
+            failure = room::exhausted(folder) => Err(failure),
+        }
+    };
+    let reading = tokio::time::timeout(limit, guarded);
     let stop = match job.cancel.run_until_cancelled(reading).await {
         Some(Ok(Ok(()))) => {
             exit.code = waiting.await.status_code;
@@ -244,6 +289,9 @@ async fn read(
     while let Some(frame) = output.next().await.transpose()? {
         if frame.output == OutputKind::Stderr {
             exit.errors.push(&frame.data);
+            if exit.messages.len() < LONGEST_MESSAGES_BYTES {
+                exit.messages.extend_from_slice(&frame.data);
+            }
             if call.needs_bucket && exit.has_said("bucket does not exist") {
                 return Err(Failure::not_found("the bucket does not exist"));
             }
@@ -257,7 +305,7 @@ async fn read(
                     Ok(json) if json.message_type == "status" => {
                         job.advance(json.bytes_done, json.total_bytes)
                     }
-                    _ => exit.output += &String::from_utf8_lossy(&line),
+                    _ => exit.take_line(&String::from_utf8_lossy(&line), call.counted),
                 }
             }
         }
@@ -330,7 +378,7 @@ fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRe
     let mut request = CreateRequest::default();
     request.config.image.clone_from(&repository.image.name);
     request.config.entrypoint = Some(vec!["restic".to_owned()]);
-    request.config.cmd = Some(call.arguments.clone());
+    request.config.cmd = Some(arguments(&repository.options, call));
     request.config.env = Some(env);
     "0:0".clone_into(&mut request.config.user);
     request
@@ -348,6 +396,18 @@ fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRe
     host.cap_add = (!call.data.is_empty()).then(|| vec!["SYS_ADMIN".to_owned()]);
     host.security_opt = Some(vec!["label=disable".to_owned()]);
     request
+}
+
+fn arguments(options: &[String], call: &Call<'_>) -> Vec<String> {
+    let options = options.iter().map(|option| format!("--option={option}"));
+    options.chain(call.arguments.iter().cloned()).collect()
+}
+
+/// Lets restic reach the servers that the node's pulls reach. `roots` is PEM.
+fn connect_as_node(request: &mut CreateRequest, proxies: Vec<(String, String)>, roots: &str) {
+    let variable = |(name, value)| Hidden::new(format!("{name}={value}"));
+    request.internal.secret_env = proxies.into_iter().map(variable).collect();
+    request.internal.files.push(secret(ROOTS, roots));
 }
 
 fn secret(path: &str, text: &str) -> InternalFile {
@@ -394,5 +454,27 @@ mod tests {
         tail.push(b"Save(<data/1>) failed\nSave(<data/1>) failed\n");
         tail.push(b"{\"message_type\":\"exit_error\",\"message\":\"no space left\\nmain.run\"}\nmain.main\n\t/a.go:1\n");
         assert_eq!(tail.after_colon(), ": Save(<data/1>) failed; no space left");
+    }
+
+    #[test]
+    fn the_options_of_the_target_precede_the_command() {
+        let options = ["s3.bucket-lookup=dns".to_owned()];
+        assert_eq!(
+            arguments(&options, &Call::of("cat config")),
+            ["--option=s3.bucket-lookup=dns", "cat", "config"]
+        );
+    }
+
+    #[test]
+    fn the_record_of_the_container_lacks_the_password_of_the_proxy() {
+        let mut request = CreateRequest::default();
+        let proxy = ("https_proxy".into(), "http://ann:winter@proxy".into());
+        connect_as_node(&mut request, vec![proxy], "roots");
+
+        let variable = request.internal.secret_env[0].reveal();
+        assert_eq!(variable, "https_proxy=http://ann:winter@proxy");
+        assert_eq!(request.internal.files[0].data, b"roots");
+        let record = serde_json::to_string(&(request.config, request.internal)).unwrap();
+        assert!(!record.contains("winter"));
     }
 }

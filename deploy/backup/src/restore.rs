@@ -1,17 +1,16 @@
 //! Fills hidden copies with the data of a backup.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use shoal_copier::{Reserve, require_room};
+use shoal_copier::Pass;
 use shoal_engine::volume::{Role, Spare};
 use shoal_proto::backup::order::{Item, Point, Repository};
 use shoal_proto::error::Failure;
 
-use crate::job::{Job, begin_change, blocking, copy_failure, for_each};
+use crate::job::{Job, begin_change, for_each};
 use crate::offer::discard;
 use crate::repository::Restic;
-use crate::standby;
+use crate::{room, standby};
 
 /// Takes the volumes that another node has restored.
 pub(crate) async fn take(job: &Job, mut point: Point) -> Result<(), Failure> {
@@ -26,7 +25,9 @@ pub(crate) async fn take(job: &Job, mut point: Point) -> Result<(), Failure> {
 /// Returns copies of the data that another node has restored.
 pub(crate) async fn receive(job: &Job, point: &Point) -> Result<Vec<Arc<Spare>>, Failure> {
     let spares = job.take(&[Role::Restored], &point.items).await?;
-    let fetched = standby::fetch(job, point, &spares).await;
+    // No further pass follows, and tasks are going to use the data, so the small reserve holds.
+    let fetch = || standby::fetch(job, point, &spares, Pass::Last);
+    let fetched = room::at_the_cost_of_shadows(job, &spares, fetch).await;
     fetched.inspect_err(|_| discard(spares.clone()))?;
     Ok(spares)
 }
@@ -57,23 +58,18 @@ pub(crate) async fn run(
     drop(earlier);
     let spares = job.take(&[Role::Restored], items).await?;
     let restoring = async {
-        for_each(items, &spares, move |item, spare| {
-            require_room(&spare.data, bytes, Reserve::Small).map_err(copy_failure)?;
-            begin_change(item, spare)
-        })
-        .await?;
+        // Counting the holes takes a further run of restic, which most restores do not need.
+        if room::require(&spares, bytes).await.is_err() {
+            let bytes = bytes.saturating_sub(restic.holes(snapshot, &names).await?);
+            room::at_the_cost_of_shadows(job, &spares, || room::require(&spares, bytes)).await?;
+        }
+        for_each(items, &spares, begin_change).await?;
         let folders = spares.iter().map(|spare| spare.data.as_path());
         restic
             .restore(snapshot, names.iter().copied().zip(folders).collect())
             .await?;
-        let folders = Vec::from_iter(spares.iter().map(|spare| spare.data.clone()));
-        blocking(move || folders.iter().try_for_each(|folder| flush(folder))).await
+        room::flush(&spares).await
     };
     restoring.await.inspect_err(|_| discard(spares.clone()))?;
     Ok(spares)
-}
-
-fn flush(folder: &Path) -> Result<(), Failure> {
-    let flushed = std::fs::File::open(folder).and_then(shoal_engine_sys::fs::sync_filesystem);
-    flushed.map_err(|error| Failure::internal(&error))
 }

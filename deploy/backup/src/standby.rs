@@ -27,7 +27,7 @@ pub(crate) async fn update(job: &Job, point: &Point) -> Result<u64, Failure> {
     let spares = job.take(&[Role::Shadow, Role::Standby], items).await?;
     let (shadows, standbys) = spares.split_at(items.len());
     catch_up(job, items, shadows, standbys).await?;
-    let sent_bytes = fetch(job, point, shadows).await?;
+    let sent_bytes = fetch(job, point, shadows, Pass::Repeated).await?;
     let at = *at;
     for_each(items, shadows, move |_, shadow| shadow.finish(at)).await?;
     catch_up(job, items, shadows, standbys).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn borrow(job: &Job, point: &Point) -> Result<Vec<Arc<Spare>>, 
     }
 
     let shadows = job.take(&[Role::Shadow], &point.items).await?;
-    fetch(job, point, &shadows).await?;
+    fetch(job, point, &shadows, Pass::Repeated).await?;
     Ok(shadows)
 }
 
@@ -92,7 +92,12 @@ async fn catch_up(
 }
 
 /// Makes the copies equal to a peer's offer, and returns the bytes that have crossed the network.
-pub(crate) async fn fetch(job: &Job, point: &Point, spares: &[Arc<Spare>]) -> Result<u64, Failure> {
+pub(crate) async fn fetch(
+    job: &Job,
+    point: &Point,
+    spares: &[Arc<Spare>],
+    pass: Pass,
+) -> Result<u64, Failure> {
     let (Some(peer), Some(membership)) = (point.peer, &job.membership) else {
         return Err(Failure::unavailable("the node cannot reach other nodes"));
     };
@@ -101,7 +106,7 @@ pub(crate) async fn fetch(job: &Job, point: &Point, spares: &[Arc<Spare>]) -> Re
     let mut sent_bytes = 0;
     for (item, spare) in point.items.iter().zip(spares) {
         let (control, _guard) = job.begin_copy(format!("receiving {}", item.name));
-        let target = target(spare, Pass::Repeated);
+        let target = target(spare, pass);
         let summary = membership
             .fetch(peer, point.ticket, item.mark, target, &control)
             .await?;

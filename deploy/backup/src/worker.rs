@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use shoal_engine::Engine;
-use shoal_engine::volume::Role;
+use shoal_engine::volume::{Role, Shadows};
 use shoal_proto::backup::order::{
     Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket,
 };
@@ -22,10 +22,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::folder::{exchange_keys, mark};
-use crate::job::{Job, Membership, begin_change, for_each};
+use crate::job::{Job, Membership, begin_change, blocking, for_each};
 use crate::offer::{Offer, Offered, discard};
 use crate::repository::Restic;
-use crate::{files, keys, point, restic, restore, standby};
+use crate::{check, files, keys, point, repair, restic, restore, standby};
 
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 
@@ -75,7 +75,8 @@ impl Worker {
         while pressure.changed().await.is_ok() {
             if pressure.borrow_and_update().is_some() {
                 let store = self.engine.volumes().store();
-                drop(tokio::task::spawn_blocking(move || store.discard_shadows()).await);
+                let discard = move || store.discard_shadows(Shadows::Needless);
+                drop(tokio::task::spawn_blocking(discard).await);
             }
         }
     }
@@ -111,6 +112,7 @@ impl Worker {
                 Ok(ended) => Event::End {
                     result: ended.unwrap_or_else(|error| Err(Failure::internal(&error))),
                     pause: job.pause(),
+                    has_found_damage: job.has_found_damage(),
                 },
                 Err(_) => Event::Progress(job.progress()),
             };
@@ -173,7 +175,9 @@ impl Worker {
             } => outcome.id = (keys::find(job, &repository, &password).await?).unwrap_or_default(),
             Order::RemoveKey { repository, id } => keys::remove(job, &repository, &id).await?,
             Order::Keys { path, files } => outcome.files = exchange_keys(&path, files).await?,
-            Order::Open(repository) => Restic::new(job, &repository).await?.open().await?,
+            Order::Open(repository) => {
+                outcome.id = Restic::new(job, &repository).await?.open().await?
+            }
             Order::Mark {
                 path,
                 token,
@@ -185,12 +189,12 @@ impl Worker {
             Order::Check {
                 repository,
                 reads_data,
-            } => {
-                Restic::new(job, &repository)
-                    .await?
-                    .check(reads_data)
-                    .await?
-            }
+                part,
+            } => check::run(job, &repository, reads_data, part).await?,
+            Order::Repair {
+                repository,
+                is_dry_run,
+            } => return repair::run(job, &repository, is_dry_run).await,
             Order::Forget {
                 repository,
                 snapshots,
@@ -261,12 +265,14 @@ impl Worker {
             .clone();
         let is_temporary = matches!(source, Source::Output { .. });
         let mut moment = Instant::now();
-        let mut gaps = Vec::new();
-        let bytes = match source {
-            Source::Volumes { pause_limit } => {
-                let made = point::of_volumes(job, &mut items, &spares, pause_limit).await?;
-                moment = made.1;
-                made.0
+        let mut outcome = Outcome::default();
+        outcome.bytes = match source {
+            Source::Volumes { pause_limit, tasks } => {
+                (outcome.sizes, moment) =
+                    point::of_volumes(job, &mut items, &spares, pause_limit).await?;
+                let containers = job.engine.containers();
+                outcome.anonymous = blocking(move || Ok(containers.anonymous_data(&tasks))).await?;
+                outcome.sizes.iter().sum()
             }
             Source::Output { task, command } => {
                 for_each(&items, &spares, begin_change).await?;
@@ -276,7 +282,7 @@ impl Worker {
             Source::State { write, images } => {
                 for_each(&items, &spares, begin_change).await?;
                 let made = files::of_state(job, write, &images, &folder).await?;
-                gaps = made.1;
+                outcome.gaps = made.1;
                 made.0
             }
         };
@@ -291,9 +297,7 @@ impl Worker {
         });
         Ok(Outcome {
             point: Some(point),
-            bytes,
-            gaps,
-            ..Outcome::default()
+            ..outcome
         })
     }
 

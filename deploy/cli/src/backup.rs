@@ -1,8 +1,10 @@
 //! The commands `shoal backup`.
 
+pub(crate) mod accept;
 pub(crate) mod access;
 pub(crate) mod events;
 pub(crate) mod password;
+mod restore;
 mod target;
 
 use clap::{Args, Subcommand};
@@ -14,8 +16,8 @@ use crate::client::escape;
 use crate::context::Context;
 use crate::exit::Failures;
 use crate::listing::{Listing, Row, row};
-use crate::parse;
 use crate::volume::cluster::size;
+use crate::{confirm, parse};
 
 /// Back up volumes and the cluster's state, and restore them
 #[derive(Debug, Args)]
@@ -30,13 +32,16 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
+    Accept(accept::AcceptArgs),
     Check(CheckArgs),
     #[command(alias = "list")]
     Ls(ListArgs),
     Prune(PruneArgs),
-    Restore(RestoreArgs),
+    Repair(RepairArgs),
+    Restore(restore::RestoreArgs),
     Run(RunArgs),
     Target(target::TargetArgs),
+    Try(restore::TryArgs),
 }
 
 /// Back up now, and update the standby copies
@@ -72,7 +77,7 @@ struct ListArgs {
     name: Option<String>,
 }
 
-/// Check that the backups of targets are whole
+/// Check that the backups of targets are whole, which also happens weekly
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   shoal backup check --read-data offsite")]
@@ -93,36 +98,20 @@ struct PruneArgs {
     target: Vec<String>,
 }
 
-/// Restore volumes from a backup
+/// Cut the lost data out of a target's backups, so that new backups are whole
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The tasks restart once the data is verified. The former data stays in a volume NAME-replaced-TIME.
+    after_help = "It reads all data up to three times: to name the backups that lose data, to repair, and to verify.
+
 Example:
-  shoal backup restore shop_data --at 24h
-  shoal backup restore shop_data --as shop_old"
+  shoal backup repair offsite"
 )]
-struct RestoreArgs {
-    /// Restore all volumes that the cluster waits for after `swarm restore`
-    #[arg(long, conflicts_with_all = ["volume", "new_name", "node", "from", "target"])]
-    all: bool,
-    /// Restore into a new volume of this name, and leave the tasks alone
-    #[arg(long = "as", value_name = "NAME")]
-    new_name: Option<String>,
-    /// Take the last backup up to this time (e.g., 2027-01-02T13:00:00Z, or 24h for a day ago)
-    #[arg(long, value_name = "TIME")]
-    at: Option<String>,
-    /// Node of the volume, if several nodes have one of this name; it may have been removed
-    #[arg(long, value_name = "NODE")]
-    from: Option<String>,
-    /// Node that gets the data; the default is the volume's own, if that is up
-    #[arg(long)]
-    node: Option<String>,
-    /// Target to look in; the default is that of the volume's services
-    #[arg(long)]
-    target: Option<String>,
-    /// Volume name; several come from one backup
-    #[arg(required_unless_present = "all")]
-    volume: Vec<String>,
+struct RepairArgs {
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    force: bool,
+    /// Target name
+    target: String,
 }
 
 const LISTING: Listing = Listing {
@@ -133,19 +122,23 @@ const LISTING: Listing = Listing {
         ("Volumes", "VOLUMES"),
         ("Size", "SIZE"),
         ("Target", "TARGET"),
+        ("Tried", "TRIED"),
     ],
-    table: "{{.ID}}\t{{.CreatedAt}}\t{{.Of}}\t{{.Volumes}}\t{{.Size}}\t{{.Target}}",
+    table: "{{.ID}}\t{{.CreatedAt}}\t{{.Of}}\t{{.Volumes}}\t{{.Size}}\t{{.Target}}\t{{.Tried}}",
     quiet: "{{.ID}}",
 };
 
 impl BackupArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
+            BackupCommand::Accept(args) => args.run(context).await,
             BackupCommand::Check(args) => {
                 on_targets(context, args.target, "check", args.read_data).await
             }
             BackupCommand::Ls(args) => args.run(context).await,
             BackupCommand::Prune(args) => on_targets(context, args.target, "prune", false).await,
+            BackupCommand::Repair(args) => args.run(context).await,
+            BackupCommand::Try(args) => args.run(context).await,
             BackupCommand::Restore(args) => args.run(context).await,
             BackupCommand::Run(args) => args.run(context).await,
             BackupCommand::Target(args) => args.run(context).await,
@@ -222,6 +215,10 @@ fn backup_row(backup: &Backup) -> Row {
         "" => "the cluster's state".to_owned(),
         service => format!("{service}.{}", backup.slot),
     };
+    let tried = match backup.is_repaired {
+        true => "lacks data".to_owned(),
+        false => to_the_second(&backup.tried_at),
+    };
     row([
         ("ID", backup.id.chars().take(8).collect()),
         ("CreatedAt", to_the_second(&backup.created_at)),
@@ -229,6 +226,7 @@ fn backup_row(backup: &Backup) -> Row {
         ("Volumes", backup.volumes.join(", ")),
         ("Size", size(backup.size_bytes)),
         ("Target", backup.target.clone()),
+        ("Tried", tried),
     ])
 }
 
@@ -252,20 +250,16 @@ pub(crate) fn until(context: &Context, text: Option<&str>) -> anyhow::Result<Opt
     text.map(parse).transpose()
 }
 
-impl RestoreArgs {
+impl RepairArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let until = until(context, self.at.as_deref())?;
-        let request = match self.volume.split_first() {
-            None => context.client.post("/shoal/v1/site/restore-volumes"),
-            Some((first, others)) => context
-                .client
-                .post(format!("/shoal/v1/volumes/{}/restore", escape(first)))
-                .query("with", others.join(","))
-                .query_some("as", self.new_name)
-                .query_some("from", self.from)
-                .query_some("node", self.node)
-                .query_some("target", self.target),
-        };
-        follow(request.query_some("at", until)).await
+        let request = || context.client.post(target::path(&self.target) + "/repair");
+        if !self.force {
+            follow(request()).await?;
+            anyhow::ensure!(
+                confirm("The repair drops this data for good.")?,
+                "nothing was repaired: answer y, or add --force"
+            );
+        }
+        follow(request().query_if("force", true)).await
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct MachineArgs {
 
 #[derive(Debug, Subcommand)]
 enum MachineCommand {
-    Add(add::AddArgs),
+    Add(Box<add::AddArgs>),
     #[command(alias = "remove")]
     Rm(remove::RemoveArgs),
 }

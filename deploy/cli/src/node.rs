@@ -2,6 +2,7 @@
 
 pub(crate) mod drain;
 mod stats;
+pub(crate) mod targets;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -393,6 +394,7 @@ impl RmArgs {
                 .query_if("force", self.force);
             let removal = async {
                 let node = context.node(name).await?;
+                targets::announce(context, &node).await;
                 request.done().await.map(|()| node)
             };
             if let Some(node) = failures.keep(removal.await) {

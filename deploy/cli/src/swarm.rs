@@ -4,6 +4,7 @@ mod backup;
 mod ca;
 pub(crate) mod import;
 mod settings;
+pub(crate) mod site;
 mod token;
 mod upgrade;
 

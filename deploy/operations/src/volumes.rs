@@ -4,7 +4,7 @@ pub mod drain;
 mod measure;
 
 use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeStandby, VolumeState};
-use shoal_manager_core::data::backups::backed_up_at;
+use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::report::health::volume_urgency;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
@@ -46,12 +46,15 @@ fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
             .filter(|(_, user)| matches!(user.usage, Usage::Arriving | Usage::Using))
             .filter_map(|(service, user)| awaited(store, volume, service, user.slot))
             .collect(),
+        // A former standby matters only when the volume is lost.
         standbys: volume
-            .standbys
-            .iter()
+            .spare_copies()
+            .filter(|one| volume.standbys.contains(one) || !store.has_current_copy(volume))
             .map(|one| shown_standby(store, one))
             .collect(),
-        backed_up_at: backed_up_at(store, volume)
+        backed_up_at: soundness::of_volume(store, volume)
+            .ok()
+            .flatten()
             .map(|at| at.to_string())
             .unwrap_or_default(),
     }

@@ -1,8 +1,8 @@
 //! Plans `machine add`: which machine founds the cluster, and which role each of the others gets.
 
-use shoal_api_types::Node;
+use shoal_api_types::{Labels, Node};
 
-use crate::{LOGIN_LABEL, is_manager};
+use crate::{LOGIN_LABEL, is_manager, name_of};
 
 /// The number of managers that survives the loss of one.
 const MANAGERS: usize = 3;
@@ -65,9 +65,11 @@ pub fn plan(
     nodes: &[Node],
     wish: Option<Role>,
 ) -> Result<Vec<Action>, Refusal> {
-    check(machines, nodes)?;
+    // A machine that still is a lost node works for the former site, which may be running.
+    let nodes = Vec::from_iter(nodes.iter().filter(|node| !is_lost(node)));
+    check(machines, &nodes)?;
 
-    let is_named = |node: &Node| {
+    let is_named = |node: &&Node| {
         machines
             .iter()
             .any(|one| one.node_id.as_ref() == Some(&node.id))
@@ -94,7 +96,7 @@ pub fn plan(
     Ok(actions)
 }
 
-fn check(machines: &[Machine], nodes: &[Node]) -> Result<(), Refusal> {
+fn check(machines: &[Machine], nodes: &[&Node]) -> Result<(), Refusal> {
     for (index, machine) in machines.iter().enumerate() {
         let login = machine.login.clone();
         for earlier in &machines[..index] {
@@ -121,6 +123,32 @@ pub fn is_remainder(node: &Node, machines: &[Machine]) -> bool {
     node.status.state == "unknown"
         && node.description.hostname.is_empty()
         && machines.iter().any(is_outside)
+}
+
+/// Returns whether a node was restored with a site's state, and has not connected since.
+pub fn is_lost(node: &Node) -> bool {
+    node.status.state == "down"
+        && node.status.addr.is_empty()
+        && !node.description.hostname.is_empty()
+}
+
+/// Adds the labels of the lost node with this name, so that the constraints of services hold again. The manager does
+/// that only for a node without labels, and each added machine has its login.
+pub fn inherit_labels(labels: &mut Labels, name: &str, action: Action, nodes: &[Node]) {
+    let is_namesake = |node: &&Node| is_lost(node) && name_of(node) == name;
+    let Some(lost) = nodes.iter().find(is_namesake) else {
+        return;
+    };
+
+    // The founder starts with the labels of the manager that has saved the state, which may be another one.
+    if action == Action::Found {
+        labels.clear();
+    }
+    for (key, value) in &lost.spec.labels {
+        if key != LOGIN_LABEL {
+            labels.entry(key.clone()).or_insert_with(|| value.clone());
+        }
+    }
 }
 
 #[cfg(test)]
@@ -205,6 +233,52 @@ mod tests {
             plan(&clones, &cluster, None),
             Err(Refusal::Clones(..))
         ));
+    }
+
+    fn lost(name: &str) -> Node {
+        let mut node = nodes("", name).remove(0);
+        node.status.state = "down".to_owned();
+        node.description.hostname = name.to_owned();
+        node
+    }
+
+    #[test]
+    fn lost_nodes_change_no_role_and_their_machines_are_refused() {
+        let restored = [nodes("A", "").remove(0), lost("X")];
+        assert_eq!(
+            plan(&machines("Abc"), &restored, None).unwrap(),
+            [Keep, Join(Manager), Join(Manager)]
+        );
+        assert_eq!(
+            plan(&machines("AX"), &restored, None),
+            Err(Refusal::Foreign("X".to_owned()))
+        );
+    }
+
+    #[test]
+    fn a_machine_gets_the_labels_of_its_lost_namesake_without_the_login() {
+        let labels = |text: &str| -> Labels {
+            let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+            pairs
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect()
+        };
+        let after = |name, action, former: &Node| {
+            let mut own = labels("zone=b edge=1");
+            inherit_labels(&mut own, name, action, std::slice::from_ref(former));
+            own
+        };
+        let mut former = lost("X");
+        former.spec.labels = labels("zone=a disk=ssd shoal.login=old");
+
+        let joined = after("X", Join(Worker), &former);
+        assert_eq!(joined, labels("zone=b edge=1 disk=ssd"));
+        assert_eq!(after("X", Found, &former), labels("zone=a disk=ssd"));
+        assert_eq!(after("Y", Found, &former), labels("zone=b edge=1"));
+
+        // A node that is merely down may come back.
+        former.status.addr = "192.0.2.1".to_owned();
+        assert_eq!(after("X", Keep, &former), labels("zone=b edge=1"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides whether the cluster can do without a node.
 
-use shoal_api_types::{ClusterVolume, DrainedVolume, NeededImage, Node, VolumeState};
+use shoal_api_types::{BackupTarget, ClusterVolume, DrainedVolume, NeededImage, Node, VolumeState};
 
 use crate::{is_manager, is_reachable, name_of};
 
@@ -13,8 +13,8 @@ pub enum Refusal {
     )]
     Majority(Vec<String>),
     #[error(
-        "it has the only copy of {}. Move volumes with 'shoal volume move' or remove them, and push images to a \
-         registry; --abandon-data gives them up", .0.join(", ")
+        "it has the only copy of {}. Move volumes with 'shoal volume move' or remove them, push images to a \
+         registry, and replace backup targets; --abandon-data gives them up", .0.join(", ")
     )]
     OnlyCopy(Vec<String>),
 }
@@ -42,11 +42,12 @@ pub fn check_majority(node: &Node, nodes: &[Node]) -> Result<(), Refusal> {
 }
 
 /// Checks that no data stays behind on a node. `volumes` are all of the cluster, and `drained` those that a drain of
-/// the node would still look after.
-pub fn check_volumes(
+/// the node would still look after. One refusal names volumes and targets, because one flag gives up both.
+pub fn check_data(
     node: &Node,
     volumes: &[ClusterVolume],
     drained: &[DrainedVolume],
+    targets: &[BackupTarget],
 ) -> Result<(), Refusal> {
     let will_move = |volume: &ClusterVolume| {
         drained
@@ -64,12 +65,21 @@ pub fn check_volumes(
                     .any(|copy| copy.node == name_of(node))
         }
     };
-    only_copies(
-        volumes
-            .iter()
-            .filter(stays)
-            .map(|volume| format!("the volume {}", volume.name)),
-    )
+    let volumes = volumes.iter().filter(stays);
+    let volumes = volumes.map(|volume| format!("the volume {}", volume.name));
+
+    let targets = targets.iter().filter(|target| has_folder(node, target));
+    let targets = targets.map(|target| format!("the backups in the target {}", target.name));
+    only_copies(volumes.chain(targets))
+}
+
+/// Returns whether a target is a folder on this node.
+pub fn has_folder(node: &Node, target: &BackupTarget) -> bool {
+    match target.node_id.as_str() {
+        // Release 0.4 tells only the name.
+        "" => !target.node.is_empty() && target.node == name_of(node),
+        id => id == node.id,
+    }
 }
 
 /// Checks that each needed image that is in no registry has a copy on another node.
@@ -142,14 +152,14 @@ mod tests {
 
         let staying = ["the volume pinned", "the volume unused"].map(str::to_owned);
         assert_eq!(
-            check_volumes(&Node::default(), &volumes, &drained),
+            check_data(&Node::default(), &volumes, &drained, &[]),
             Err(Refusal::OnlyCopy(staying.into()))
         );
         assert_eq!(
-            check_volumes(&Node::default(), &volumes[..1], &drained),
+            check_data(&Node::default(), &volumes[..1], &drained, &[]),
             Ok(())
         );
-        assert!(check_volumes(&Node::default(), &volumes[..1], &[]).is_err());
+        assert!(check_data(&Node::default(), &volumes[..1], &[], &[]).is_err());
     }
 
     #[test]
@@ -163,7 +173,7 @@ mod tests {
                 node: "w2".to_owned(),
                 ..VolumeStandby::default()
             }];
-            check_volumes(
+            check_data(
                 &node,
                 &[ClusterVolume {
                     state,
@@ -171,10 +181,38 @@ mod tests {
                     ..ClusterVolume::default()
                 }],
                 &[],
+                &[],
             )
         };
         assert_eq!(removal(VolumeState::InUse), Ok(()));
         assert!(removal(VolumeState::Unavailable).is_err());
+    }
+
+    #[test]
+    fn the_folder_of_a_target_holds_its_node() {
+        let mut node = Node {
+            id: "id2".to_owned(),
+            ..Node::default()
+        };
+        node.description.hostname = "w2".to_owned();
+        let removal = |name: &str, id: &str| {
+            let target = BackupTarget {
+                name: "shelf".to_owned(),
+                node: name.to_owned(),
+                node_id: id.to_owned(),
+                ..BackupTarget::default()
+            };
+            check_data(&node, &[], &[], &[target])
+        };
+
+        let refused = Err(Refusal::OnlyCopy(vec![
+            "the backups in the target shelf".to_owned(),
+        ]));
+        assert_eq!(removal("w2", "id2"), refused);
+        assert_eq!(removal("w2", ""), refused);
+        assert_eq!(removal("w2", "namesake"), Ok(()));
+        assert_eq!(removal("w1", ""), Ok(()));
+        assert_eq!(removal("", ""), Ok(()));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::backup::Hidden;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
 
 /// Options of a container that only the cluster's executor can set.
@@ -13,6 +14,9 @@ pub struct InternalOptions {
     /// Secrets and configs. The engine stores them in a memory file system, never on a disk.
     #[serde(skip)]
     pub files: Vec<InternalFile>,
+    /// Variables as `NAME=value` that `docker inspect` does not show. They last only as long as the daemon runs.
+    #[serde(skip)]
+    pub secret_env: Vec<Hidden>,
     /// Cluster networks that the container connects to.
     pub attachments: Vec<ClusterAttachment>,
     /// Task that the container runs; `None` for a container outside the cluster's services.

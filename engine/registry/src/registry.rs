@@ -273,6 +273,11 @@ impl Registry {
         Proxies::of(&self.0.settings.load().options).into_variables()
     }
 
+    /// Returns the certificate authorities of the host as PEM, for a program in a container. The first call blocks.
+    pub fn host_authorities(&self) -> String {
+        crate::tls::host_authorities_as_pem()
+    }
+
     /// Starts to push an image. Dropping the stream stops the push.
     ///
     /// # Errors

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use shoal_kit::tls::{Identities, provider, trust};
@@ -12,6 +14,18 @@ use shoal_proto::error::{Failure, chain};
 /// The certificate authorities of the host. As in Go programs, changes count after a restart.
 static HOST_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+
+pub(crate) fn host_authorities_as_pem() -> String {
+    // A line of PEM has 64 characters.
+    const LINE_BYTES: usize = 48;
+
+    let block = |certificate: &CertificateDer<'_>| {
+        let lines = certificate.chunks(LINE_BYTES);
+        let lines = Vec::from_iter(lines.map(|line| STANDARD.encode(line))).join("\n");
+        format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n")
+    };
+    HOST_AUTHORITIES.iter().map(block).collect()
+}
 
 /// PEM files that `hosts.toml` names for a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -146,5 +160,19 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
         // dockerd also ignores such a file.
         Err(shoal_kit::tls::CertificatesError::Missing { .. }) => Ok(Vec::new()),
         found => found.map_err(|error| Failure::invalid(chain(&error))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::pem::PemObject;
+
+    use super::*;
+
+    #[test]
+    fn other_programs_can_read_the_authorities_of_the_host() {
+        let text = host_authorities_as_pem();
+        let read = CertificateDer::pem_slice_iter(text.as_bytes());
+        assert_eq!(Vec::from_iter(read.flatten()), *HOST_AUTHORITIES);
     }
 }

@@ -32,6 +32,8 @@ impl Environment {
         }
         environment.apply(of_links);
         environment.apply(config.env.iter().flatten());
+        let secrets = record.internal.secret_env.iter();
+        environment.apply(secrets.map(|entry| entry.reveal()));
         environment
     }
 

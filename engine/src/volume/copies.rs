@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
@@ -317,8 +318,8 @@ impl VolumeStore {
         discarded.map_err(|error| failed("forget", name, &error))
     }
 
-    /// Opens all closed volumes, and lets the hidden copies expire. The marks and the protection from prunes stay,
-    /// because tasks may wait until the node joins again.
+    /// Opens all closed volumes, and lets the hidden copies expire, except for standby copies. The marks and the
+    /// protection from prunes stay, because tasks may wait until the node joins again.
     pub fn leave_cluster(&self) -> Result<(), Failure> {
         let copies = self.inner.copies();
         let needed = copies.known.keys().filter(|name| copies.needs_volume(name));
@@ -328,13 +329,21 @@ impl VolumeStore {
         };
         drop(copies);
 
-        let mut result = self.set_needs(needs);
+        let mut result = self.store_needs(needs, false);
+        // A week that has begun in this cluster must not go on in the next one.
+        self.expire_copies();
         for copy in self.copies() {
             if let (CopyState::Closed, Some(mark)) = (copy.state, copy.mark) {
                 result = result.and(self.open_copy(&copy, mark));
             }
         }
         result
+    }
+
+    /// Returns the folder with the data; `None` for the volume of a plugin, and for one that mounts a file system.
+    pub(crate) fn own_folder(&self, name: &str) -> Option<PathBuf> {
+        let known = self.inner.get(name).ok()?;
+        known.is_folder().then(|| self.inner.data_path(name))
     }
 
     /// Returns whether the data came from another node. No image fills such a volume, even if it is empty.

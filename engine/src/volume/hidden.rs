@@ -167,6 +167,14 @@ impl Copies<'_> {
         copy.pass.strong_count() > 0 || counts && self.needs.has_id(id)
     }
 
+    /// Outside of a cluster, a standby copy may be the only one of its volume, and a restored cluster will look for it.
+    pub(super) fn may_expire(&self, copy: &Hidden) -> bool {
+        let (id, kind) = copy.key;
+        let is_of_standby = matches!(kind, Kind::Spare(Role::Standby | Role::Shadow))
+            && self.hidden.contains_key(&(id, Kind::Spare(Role::Standby)));
+        !self.needs_hidden(copy) && (self.needs.is_in_cluster() || !is_of_standby)
+    }
+
     /// Gives up a hidden copy, if it exists. Its files are deleted after the locks are released.
     pub(super) fn discard(&mut self, key: Key) -> io::Result<()> {
         let Some(copy) = self.hidden.get(&key) else {
@@ -194,11 +202,11 @@ impl Copies<'_> {
             return Ok(());
         };
         let now = self.inner.options.clock.now();
-        copy.record.expires_at = match (self.needs_hidden(&copy), copy.record.expires_at) {
-            (false, Some(end)) if end <= now => return self.discard(key),
-            (false, Some(_)) | (true, None) => return Ok(()),
-            (false, None) => Some(now.after(LIFETIME)),
-            (true, Some(_)) => None,
+        copy.record.expires_at = match (self.may_expire(&copy), copy.record.expires_at) {
+            (true, Some(end)) if end <= now => return self.discard(key),
+            (true, Some(_)) | (false, None) => return Ok(()),
+            (true, None) => Some(now.after(LIFETIME)),
+            (false, Some(_)) => None,
         };
         // The time also runs on a full disk.
         let saved = self.inner.write_record(&copy.folder(), &copy.record);

@@ -29,6 +29,15 @@ pub enum Role {
     Restored,
 }
 
+/// The shadows to remove when room is short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shadows {
+    /// Those that the cluster does not need.
+    Needless,
+    /// Also those of standby copies, whose next update then sends all data.
+    All,
+}
+
 /// The sole right to use a spare copy.
 pub struct Spare {
     pub data: PathBuf,
@@ -147,6 +156,24 @@ impl Copies<'_> {
         Ok(true)
     }
 
+    /// Returns whether a standby copy still has to get the shadow's point. The volumes of a task need a point in common,
+    /// so this also holds for the other shadows with that point.
+    fn is_awaited(&self, shadow: &Hidden) -> bool {
+        let point = shadow.record.point;
+        let is_ahead = |other: &Hidden| {
+            let standby = self.hidden.get(&(other.key.0, Kind::Spare(Role::Standby)));
+            other.key.1 == Kind::Spare(Role::Shadow)
+                && other.record.point == point
+                && standby.is_some_and(|standby| standby.record.point < point)
+        };
+        self.hidden.values().any(is_ahead)
+    }
+
+    fn can_spare(&self, shadow: &Hidden, shadows: Shadows) -> bool {
+        let is_chosen = shadows == Shadows::All || !self.needs_hidden(shadow);
+        is_chosen && !shadow.is_busy() && !self.is_awaited(shadow)
+    }
+
     fn take_spare(
         &mut self,
         store: &VolumeStore,
@@ -224,8 +251,8 @@ impl VolumeStore {
             .mark
     }
 
-    /// Removes the shadows that the next point can make anew.
-    pub fn discard_shadows(&self) {
+    /// Removes the shadows that the next point can make anew. Their files are deleted when this returns.
+    pub fn discard_shadows(&self, shadows: Shadows) {
         let keys = Vec::from_iter(self.inner.copies().hidden.keys().copied());
         for key in keys
             .into_iter()
@@ -235,7 +262,7 @@ impl VolumeStore {
             if copies
                 .hidden
                 .get(&key)
-                .is_some_and(|copy| !copies.needs_hidden(copy))
+                .is_some_and(|copy| copies.can_spare(copy, shadows))
                 && let Err(error) = copies.discard(key)
             {
                 tracing::warn!(volume = %key.0, %error, "cannot remove the shadow of a volume");

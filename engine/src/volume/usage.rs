@@ -169,7 +169,7 @@ impl VolumeStore {
                 state: copy.state(),
                 is_shadow: copy.key.1 == Kind::Spare(Role::Shadow),
                 bytes: None,
-                expires_at: (!copies.needs_hidden(copy)).then_some(expires_at),
+                expires_at: copies.may_expire(copy).then_some(expires_at),
                 progress: copy.pass.upgrade().map(|progress| progress()),
             };
             folders.insert(copy.folder(), usage);

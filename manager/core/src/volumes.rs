@@ -4,6 +4,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod moves;
+pub(crate) mod names;
 pub mod points;
 mod record;
 pub mod report;
@@ -17,7 +18,7 @@ use shoal_proto::object::{OtherCopy, Volume};
 
 pub(crate) use self::record::{record, records};
 pub use self::state::{State, services, state};
-pub(crate) use self::state::{explain_left, left_by};
+pub(crate) use self::state::{explain_left, is_displaced, left_by};
 pub use self::wait::{Reason, Wait, wait_of};
 pub(crate) use self::wait::{awaited_restore, wait_for};
 use crate::store::{Store, handed_over};

@@ -1,8 +1,10 @@
 //! Takes backups, updates standby copies and prunes, by giving orders to the nodes. The commands of users take the same
 //! steps, on any manager.
 
+mod check;
 mod nodes;
 mod reporter;
+mod restore;
 mod run;
 mod tags;
 
@@ -14,8 +16,10 @@ use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::time::Timestamp;
 
-pub use self::nodes::{Ended, Nodes, follow, repository, target_in};
+pub use self::check::{check, compare, repair};
+pub use self::nodes::{Ended, Nodes, follow, repository, repository_id, target_in};
 pub use self::reporter::Reporter;
+pub use self::restore::{Found, restore, try_out};
 pub use self::run::{STATE, perform, pseudo_item, size};
 pub use self::tags::{output_name, snapshot, snapshots};
 use super::{Duty, Work, once_if, write};

@@ -70,7 +70,7 @@ pub enum Order {
         path: String,
         files: KeyFiles,
     },
-    /// Fails soon if the repository does not answer.
+    /// Returns the id of the repository. Fails soon if the repository does not answer.
     Open(Repository),
     /// Writes or reads the file by which nodes prove that they share a folder.
     Mark {
@@ -82,6 +82,16 @@ pub enum Order {
     Check {
         repository: Repository,
         reads_data: bool,
+        /// Reads the data of one part: its number from 1, and the number of all parts. Release 0.4 ignores it.
+        #[serde(default)]
+        part: Option<(u8, u8)>,
+    },
+    /// Reads all data, and cuts the lost parts out of the snapshots, which get the tag `repaired`. Returns these
+    /// snapshots as they were. Needs `Feature::SoundBackups` of the node.
+    Repair {
+        repository: Repository,
+        /// Whether the order only names the snapshots, and changes nothing.
+        is_dry_run: bool,
     },
     Forget {
         repository: Repository,
@@ -105,12 +115,12 @@ pub struct Restore {
 pub enum Source {
     Volumes {
         pause_limit: Duration,
+        /// The tasks whose anonymous volumes the outcome names.
+        #[serde(default)]
+        tasks: Vec<TaskId>,
     },
     /// The only item gets the output of a shell command.
-    Output {
-        task: TaskId,
-        command: String,
-    },
+    Output { task: TaskId, command: String },
     /// The only item gets the cluster's state. Only the manager's own node takes this order.
     #[serde(skip)]
     State {
@@ -175,9 +185,16 @@ pub struct Repository {
     pub password: Hidden,
     /// Id of the password's key, which spares restic the tries of the other keys.
     pub key: Option<String>,
+    /// Restic's extended options, each as `KEY=VALUE`.
+    #[serde(default)]
+    pub options: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "an order has two events a second"
+)]
 pub enum Event {
     /// Comes twice a second, also after the end, as a sign of life.
     Progress(Progress),
@@ -185,6 +202,9 @@ pub enum Event {
         result: Result<Outcome, Failure>,
         /// Time for which tasks were frozen.
         pause: Duration,
+        /// Whether the order has failed because the repository is damaged. A lock or a silent server is no damage.
+        #[serde(default)]
+        has_found_damage: bool,
     },
 }
 
@@ -198,13 +218,18 @@ pub struct Progress {
 
 /// Each order fills the fields that it has a result for.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Outcome {
     pub point: Option<Point>,
     /// Size of the data.
     pub bytes: u64,
+    /// Size of each volume of a point; empty on nodes of release 0.4.
+    pub sizes: Vec<u64>,
+    /// The mount points of the tasks' anonymous volumes that have data.
+    pub anonymous: Vec<String>,
     /// Bytes that have crossed the network, or that the target has gained.
     pub sent_bytes: u64,
-    /// Id of the new snapshot or key.
+    /// Id of the repository, or of the new snapshot or key.
     pub id: String,
     #[serde(skip)]
     pub node_password: Hidden,

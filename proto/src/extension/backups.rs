@@ -104,6 +104,19 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
     ],
 };
 
+/// Gives `spec` each of these settings that only `source` has, and that `is_wanted` selects by its label.
+pub fn inherit(spec: &mut ServiceSpec, source: &ServiceSpec, is_wanted: impl Fn(&str) -> bool) {
+    for row in GROUP.rows {
+        if let Some(text) = source.labels.get(row.label)
+            && !spec.labels.contains_key(row.label)
+            && is_wanted(row.label)
+            && (row.set)(spec, text.trim()).is_some()
+        {
+            spec.labels.insert(row.label.to_owned(), text.clone());
+        }
+    }
+}
+
 fn set_text(field: &mut Option<String>, text: &str) -> Option<()> {
     (!text.is_empty()).then(|| *field = Some(text.to_owned()))
 }

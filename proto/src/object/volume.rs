@@ -5,6 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
+use crate::backup::Cover;
+use crate::codec::is_default;
 use crate::id::{NodeId, VolumeId};
 use crate::time::Timestamp;
 use crate::volume::{Mark, NeededImage, Origin, Storage};
@@ -55,6 +57,18 @@ pub struct Volume {
     pub replaced_at: Timestamp,
     /// Whether the cluster was restored without the volume's node. The volume's services wait meanwhile.
     pub awaits_restore: bool,
+    /// Other nodes that still have a standby copy. Like the following fields, they need `Feature::SoundBackups`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub former_standbys: Vec<StandbyCopy>,
+    /// The protection that the volume has had, and whose end no user has accepted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cover: Cover,
+    /// Time from which an automatic failover has lost the writes; `None` unless that is unsettled.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lost_since: Option<Timestamp>,
+    /// Whether a changed name has given the place of this data to another volume, and no user has settled that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_displaced: bool,
 }
 
 impl Volume {
@@ -70,6 +84,11 @@ impl Volume {
         self.origin == Origin::Copy { epoch: self.epoch }
             && !self.is_missing
             && self.standing != Standing::InDoubt
+    }
+
+    /// Returns the standby copies, also those that are no longer updated.
+    pub fn spare_copies(&self) -> impl Iterator<Item = &StandbyCopy> {
+        self.standbys.iter().chain(&self.former_standbys)
     }
 
     pub fn usage(&self, service: &str, slot: u64) -> Option<Usage> {

@@ -88,6 +88,15 @@ impl ContainerSpec {
         self.mounts.iter().filter(|mount| mount.is_named_volume())
     }
 
+    /// Returns each local volume that `next` no longer mounts, with the one that it has at that path instead.
+    pub fn displaced_by<'a>(&'a self, next: &'a Self) -> impl Iterator<Item = [&'a Mount; 2]> {
+        let is_dropped = |old: &&Mount| next.named_volumes().all(|new| new.source != old.source);
+        self.local_volumes().filter(is_dropped).filter_map(|old| {
+            let new = next.local_volumes().find(|new| new.target == old.target)?;
+            Some([old, new])
+        })
+    }
+
     pub fn has_local_volumes(&self) -> bool {
         self.local_volumes().next().is_some()
     }

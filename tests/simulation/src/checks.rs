@@ -15,6 +15,7 @@ mod misfits;
 mod promotions;
 mod prunes;
 mod replicas;
+mod restorable;
 mod returns;
 mod roots;
 mod settled;
@@ -35,6 +36,7 @@ pub(crate) use memory::{check_daemons, check_peak};
 pub(crate) use messages::{Messages, check_all_told};
 pub(crate) use promotions::check_promotion;
 pub(crate) use prunes::{Backup, check_prune};
+pub(crate) use restorable::{Stated, check_recovered, check_restorable, vault_troubles};
 pub(crate) use roots::{check_mutual_trust, check_root};
 pub(crate) use settled::{Expected, settled};
 

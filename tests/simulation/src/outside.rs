@@ -3,6 +3,7 @@
 
 mod authority;
 mod orders;
+mod repository;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use shoal_proto::requests::{NodeCounts, ServiceCounts};
 use shoal_proto::time::Timestamp;
 use tokio::time::sleep;
 
-use crate::checks::{Backup, Messages};
+use self::repository::Repository;
+use crate::checks::Messages;
 use crate::clock;
 use crate::host::Host;
 use crate::world::World;
@@ -35,8 +37,7 @@ const LOAD: u32 = 30;
 #[derive(Debug)]
 pub(crate) struct Surroundings {
     random: StdRng,
-    /// The contents of the target, in the order of their arrival.
-    pub(crate) backups: Vec<Backup>,
+    pub(crate) repository: Repository,
     /// The writes of each item of the points that nodes offer, by ticket.
     offers: BTreeMap<u64, Vec<u64>>,
     /// Whether a backup of the cluster's state lacks its images.
@@ -54,7 +55,7 @@ impl Surroundings {
     pub(crate) fn new(random: StdRng) -> Self {
         Self {
             random,
-            backups: Vec::new(),
+            repository: Repository::default(),
             offers: BTreeMap::new(),
             lacks_images: false,
             has_authority_failed: false,

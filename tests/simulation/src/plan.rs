@@ -6,10 +6,11 @@ mod disaster;
 mod duties;
 mod gap;
 mod inject;
+mod mishaps;
 mod moves;
 mod observe;
 mod operator;
-mod promotion;
+mod recovery;
 mod rotation;
 mod run;
 

@@ -25,14 +25,26 @@ pub(crate) fn is_guarded(name: &str) -> bool {
     GUARDED.contains(&name) || PROTECTED.contains(&name)
 }
 
+/// The number of writes in each volume, by its name.
+pub(crate) type Rows = BTreeMap<String, u64>;
+
 /// Shared by all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// Number of writes to each guarded volume.
-    pub(crate) acknowledged: Mutex<BTreeMap<String, u64>>,
-    /// The standby copy of each volume that was opened last.
+    pub(crate) acknowledged: Mutex<Rows>,
+    /// Number of the vault's writes at each time at which a manager has asked for a point, by that manager's clock.
+    pub(crate) acknowledged_at: Mutex<BTreeMap<Timestamp, u64>>,
+    /// The standby copy or restored copy of each volume that was opened last.
     pub(crate) promoted: Mutex<BTreeMap<String, Promoted>>,
     pub(crate) violation: OnceLock<Violation>,
+}
+
+impl Ledger {
+    pub(crate) fn note_time(&self, now: Timestamp) {
+        let writes = self.acknowledged.lock().get(PROTECTED[0]).copied();
+        self.acknowledged_at.lock().insert(now, writes.unwrap_or(0));
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -119,6 +131,21 @@ impl Volumes {
             copy.spare = Some(kind);
             copies.push(copy);
         }
+        self.changed.notify_one();
+    }
+
+    /// Replaces the restored copy of a volume.
+    pub(crate) fn set_restored(&self, item: &Item, at: Timestamp, writes: u64) {
+        let mut copy = StoredCopy::empty(&item.name);
+        copy.report.mark = Some(item.mark);
+        copy.report.state = CopyState::Restored { at };
+        copy.writes = writes;
+
+        let mut copies = self.copies.lock();
+        copies.retain(|one| {
+            one.report.name != item.name || !matches!(one.report.state, CopyState::Restored { .. })
+        });
+        copies.push(copy);
         self.changed.notify_one();
     }
 

@@ -1,5 +1,7 @@
 //! Backups of volumes with the real restic, to a folder on another node.
 
+mod damage;
+mod nodes;
 mod password;
 mod points;
 mod site;

@@ -45,6 +45,7 @@ const FOR_THE_OWN_DEPLOYER: &str = "
     PUT /shoal/v1/tasks/{id}/archive
     POST /shoal/v1/volumes/{name}/move /shoal/v1/volumes/{name}/cancel
     POST /shoal/v1/volumes/{name}/restore /shoal/v1/volumes/{name}/promote /shoal/v1/services/{id}/backup
+    POST /shoal/v1/volumes/{name}/restore-id /shoal/v1/volumes/{name}/try /shoal/v1/services/{id}/accept
     POST /shoal/v1/volumes/{name}/use /shoal/v1/volumes/{name}/forget
     POST /services/{id}/update /shoal/v1/services/{id}/restart /secrets/{id}/update /configs/{id}/update
     POST /shoal/v1/services/{id}/run /shoal/v1/services/{id}/pause /shoal/v1/services/{id}/resume

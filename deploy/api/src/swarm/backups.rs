@@ -10,9 +10,10 @@ use http::StatusCode;
 use serde::Serialize;
 use shoal_api_types::{BackupAccess, NewBackupPassword, NewBackupTarget};
 use shoal_manager_core::data::backups::Subject;
+use shoal_manager_core::report::trouble::backups::acceptable;
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_operations::backups::{self, Backups, Reporter, Selection};
-use shoal_proto::backup::{BackupRequest, Chore};
+use shoal_proto::backup::{BackupRequest, Chore, Cover};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::spec::RegistryAuth;
@@ -159,6 +160,37 @@ pub(crate) async fn check(context: Arc<Context>, request: Request) -> Answer {
             .check(cluster.manager(), &name, reads_data, &reporter)
             .await
     }))
+}
+
+/// Without the parameter `force`, it only names what it would drop.
+pub(crate) async fn repair(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let name = request.id().to_owned();
+    let is_dry_run = !request.query.flag("force");
+    Ok(reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .repair(cluster.manager(), &name, is_dry_run, &reporter)
+            .await
+    }))
+}
+
+/// Answers with the troubles that have ended. The parameters `backups` and `copies` limit it to the end of these.
+pub(crate) async fn accept(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let service = find::service(&cluster, request.id())?.id;
+    let named = Cover {
+        backups: request.query.flag("backups"),
+        copies: request.query.flag("copies"),
+    };
+    let only = named.name().map(|_| named);
+    let acceptance = ControlRequest::Backups(BackupRequest::Accept { service, only });
+    cluster.submit(&request.caller, acceptance).await?;
+
+    let left = acceptable(&cluster.manager().read().await?, service);
+    let mut accepted = acceptable(&cluster, service);
+    accepted.retain(|detail| !left.contains(detail));
+    json(&accepted)
 }
 
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {

@@ -13,6 +13,7 @@ use shoal_operations::backups::{Wish, promotion};
 use shoal_operations::volumes::{Measurements, Sizes, drain};
 use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
+use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Volume;
 
@@ -114,42 +115,85 @@ pub(crate) async fn forget(context: Arc<Context>, request: Request) -> Answer {
     submit(&cluster, request, ControlRequest::ForgetVolume(id)).await
 }
 
-/// The parameter `with` names further volumes of the same backup, with commas between them.
+/// Returns the volume of a name that a service uses. One that the cluster does not know has only its name.
+fn for_restore(cluster: &Cluster, name: &str, node: Option<&str>) -> Result<Arc<Volume>, ApiError> {
+    if cluster.volumes_named(name).next().is_some() {
+        let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
+        return selection::one(cluster, name, node, is_used);
+    }
+
+    Ok(Arc::new(Volume {
+        name: name.to_owned(),
+        ..Volume::default()
+    }))
+}
+
+/// The parameter `with` names further volumes of the same backup, and `as` their new names, with commas between them.
+fn wish(cluster: &Cluster, request: &Request) -> Result<Wish, ApiError> {
+    let query = &request.query;
+    let listed = |key| query.text(key).split(',').filter(|name| !name.is_empty());
+    let mut seen = BTreeSet::new();
+    let names = [request.id()].into_iter().chain(listed("with"));
+    let volumes = names
+        .filter(|name| seen.insert(*name))
+        .map(|name| for_restore(cluster, name, query.get("from")));
+    let others = listed("as").map(|name| for_restore(cluster, name, None));
+    if query.get("as").is_some() && listed("as").next().is_none() {
+        return Err(ApiError::invalid("the parameter \"as\" must name a volume"));
+    }
+
+    Ok(Wish {
+        volumes: volumes.collect::<Result<_, _>>()?,
+        until: backups::time(request)?,
+        id: query.get("id").map(str::to_owned),
+        others: others.collect::<Result<_, _>>()?,
+        node: optional_node(cluster, request, "node")?,
+        target: query.get("target").map(str::to_owned),
+    })
+}
+
 pub(crate) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    let query = &request.query;
-    let find_volume = |name: &str| {
-        if cluster.volumes_named(name).next().is_some() {
-            let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
-            return selection::one(&cluster, name, query.get("from"), is_used);
-        }
-        Ok(Arc::new(Volume {
-            name: name.to_owned(),
-            ..Volume::default()
-        }))
-    };
-    let further = query
-        .text("with")
-        .split(',')
-        .filter(|name| !name.is_empty());
-    let names = BTreeSet::from_iter(further.chain([request.id()]));
-    let wish = Wish {
-        volumes: names
-            .into_iter()
-            .map(find_volume)
-            .collect::<Result<_, _>>()?,
-        until: backups::time(&request)?,
-        new_name: query.get("as").map(str::to_owned),
-        node: optional_node(&cluster, &request, "node")?,
-        target: query.get("target").map(str::to_owned),
-    };
-    wish.check(&cluster, &request.caller)?;
+    let wish = wish(&cluster, &request)?;
+    wish.check_rights(&cluster, &request.caller)?;
+    if let Some(other) = wish.others.iter().find(|other| other.epoch > 0)
+        && !request.query.flag("replace")
+    {
+        return Err(Failure::conflict(format!(
+            "a volume named {} exists: choose another name, or add --replace",
+            other.name
+        ))
+        .into());
+    }
+    wish.check(&cluster)?;
 
     let caller = request.caller;
     Ok(backups::reporting(|reporter| async move {
         let backups = &context.operations.backups;
         backups
             .restore(cluster.manager(), &caller, &wish, &reporter)
+            .await
+    }))
+}
+
+/// Has a route of its own, because release 0.4 would ignore the id, and restore its newest backup.
+pub(crate) async fn restore_id(context: Arc<Context>, request: Request) -> Answer {
+    if request.query.text("id").is_empty() {
+        return Err(ApiError::invalid("the parameter \"id\" must name a backup"));
+    }
+    restore(context, request).await
+}
+
+pub(crate) async fn try_backup(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let wish = wish(&cluster, &request)?;
+    wish.check_rights(&cluster, &request.caller)?;
+
+    let caller = request.caller;
+    Ok(backups::reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .try_out(cluster.manager(), &caller, &wish, &reporter)
             .await
     }))
 }
@@ -165,9 +209,13 @@ fn optional_node(
         .transpose()
 }
 
+fn has_standby(volume: &Volume) -> bool {
+    volume.spare_copies().next().is_some()
+}
+
 pub(crate) async fn standby(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    let volume = named(&cluster, &request, |volume| !volume.standbys.is_empty())?;
+    let volume = named(&cluster, &request, has_standby)?;
     json(&promotion(
         &cluster,
         &volume,
@@ -179,7 +227,7 @@ pub(crate) async fn promote(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let missing = || ApiError::invalid("the parameter \"at\" must name the time of the copy");
     let promotion = BackupRequest::Promote {
-        id: named(&cluster, &request, |volume| !volume.standbys.is_empty())?.id,
+        id: named(&cluster, &request, has_standby)?.id,
         node: node_in(&cluster, &request, "to")?,
         at: backups::time(&request)?.ok_or_else(missing)?,
     };

@@ -40,6 +40,8 @@ pub struct BackupAccess {
     pub region: String,
     /// The image with restic; empty selects the default.
     pub image: String,
+    /// Restic's extended options, each as `KEY=VALUE`.
+    pub options: Vec<String>,
 }
 
 /// Empty texts select the defaults.
@@ -53,6 +55,8 @@ pub struct NewBackupTarget {
     pub schedule: String,
     pub time_zone: String,
     pub keep: String,
+    /// The weekly check: `data`, `structure` or `none`.
+    pub check: String,
     /// Whether the cluster's state stays out of this target.
     pub without_state: bool,
     /// Whether the password's file has further lines. Such a password only opens a repository that exists.
@@ -78,6 +82,8 @@ pub struct BackupTarget {
     pub location: String,
     /// Empty unless one node has the folder.
     pub node: String,
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
     pub image: String,
     pub schedule: String,
     pub time_zone: String,
@@ -87,6 +93,12 @@ pub struct BackupTarget {
     pub has_state: bool,
     /// Time of the last backup of the cluster's state; empty if there is none.
     pub state_saved_at: String,
+    pub options: Vec<String>,
+    /// The weekly check: `data`, `structure` or `none`.
+    pub check: String,
+    /// Time of the last check that has passed; empty if there is none.
+    pub checked_at: String,
+    pub is_damaged: bool,
     pub services: Vec<String>,
 }
 
@@ -104,6 +116,10 @@ pub struct Backup {
     pub slot: String,
     pub volumes: Vec<String>,
     pub size_bytes: u64,
+    /// Time at which the backup was last restored on trial; empty if it never was.
+    pub tried_at: String,
+    /// Whether a repair has cut lost parts out of its files.
+    pub is_repaired: bool,
 }
 
 /// The standby copy that a promotion would take.

@@ -16,6 +16,9 @@ pub(crate) struct AccessFlags {
     /// File with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, and perhaps AWS_DEFAULT_REGION=…
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
+    /// Extended option of restic (e.g., s3.bucket-lookup=path)
+    #[arg(long, value_name = "KEY=VALUE")]
+    option: Vec<String>,
 }
 
 impl AccessFlags {
@@ -23,6 +26,7 @@ impl AccessFlags {
         let mut access = BackupAccess {
             location: location.to_owned(),
             password,
+            options: self.option.clone(),
             image: self.image.as_deref().unwrap_or(DEFAULT_IMAGE).to_owned(),
             ..BackupAccess::default()
         };

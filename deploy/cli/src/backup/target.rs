@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{BackupTarget, NewBackupTarget};
+use shoal_proto::backup::check::Checks;
 
 use super::access::AccessFlags;
 use super::events::follow;
@@ -49,6 +50,9 @@ enum TargetCommand {
 struct AddArgs {
     #[command(flatten)]
     access: AccessFlags,
+    /// Weekly check: "data" also reads a thirteenth of the contents [default: data]
+    #[arg(long, value_name = "EXTENT", value_parser = Checks::ALL.map(Checks::as_str))]
+    check: Option<String>,
     /// Days, weeks and months of which the last backup stays [default: 7d,4w,6m]
     #[arg(long, value_name = "RETENTION")]
     keep: Option<String>,
@@ -121,9 +125,10 @@ const LISTING: Listing = Listing {
         ("Keep", "KEEP"),
         ("State", "STATE SAVED"),
         ("Services", "SERVICES"),
+        ("Checked", "CHECKED"),
         ("Image", "IMAGE"),
     ],
-    table: "{{.Name}}\t{{.Location}}\t{{.Schedule}}\t{{.Keep}}\t{{.State}}\t{{.Services}}",
+    table: "{{.Name}}\t{{.Location}}\t{{.Schedule}}\t{{.Keep}}\t{{.State}}\t{{.Services}}\t{{.Checked}}",
     quiet: "{{.Name}}",
 };
 
@@ -158,7 +163,14 @@ fn target_row(target: &BackupTarget) -> Row {
         "" => "not yet".to_owned(),
         time => to_the_second(time),
     };
+    let checked = match target.checked_at.as_str() {
+        _ if target.is_damaged => "damaged".to_owned(),
+        "" if target.check == Checks::None.as_str() => "never".to_owned(),
+        "" => "not yet".to_owned(),
+        time => to_the_second(time),
+    };
     row([
+        ("Checked", checked),
         ("Name", target.name.clone()),
         ("Location", location),
         (
@@ -186,6 +198,7 @@ impl AddArgs {
             schedule: self.schedule.unwrap_or_default(),
             time_zone: self.time_zone.unwrap_or_default(),
             keep: self.keep.unwrap_or_default(),
+            check: self.check.unwrap_or_default(),
             without_state: self.without_state,
             has_further_lines,
         };

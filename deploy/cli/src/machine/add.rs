@@ -5,6 +5,7 @@
 
 mod join;
 mod prepare;
+mod restore;
 
 use std::path::{Path, PathBuf};
 
@@ -23,9 +24,11 @@ use crate::client::{Client, Endpoint};
 use crate::context::Context;
 use crate::host::HostFlags;
 use crate::parse::pair;
+use crate::swarm::site;
 use crate::{contexts, doctor, output};
 use join::{Addresses, Joiner};
 use prepare::Candidate;
+use restore::RestoreFlags;
 
 const FIRST_CONTEXT: &str = "shoal";
 
@@ -42,11 +45,12 @@ const PATH_CHECKS: [&str; 4] = [
 #[command(
     after_help = "The machines need systemd, and a login as root or with sudo. Without a cluster, the first one founds
 it, the first three become managers, and a new context leads there. Repeat the command to complete an
-interrupted run.
+interrupted run. With --restore, the new cluster is the one that a backup target has saved.
 
 Example:
   shoal machine add root@192.0.2.1 root@192.0.2.2 root@192.0.2.3
-  shoal machine add --release target/package --label disk=ssd me@db1"
+  shoal machine add --release target/package --label disk=ssd me@db1
+  shoal machine add --new shop --restore /mnt/backups --password-file backup.key root@192.0.2.1"
 )]
 pub(super) struct AddArgs {
     /// Role of the new nodes (default: worker, but three managers for a new cluster)
@@ -63,6 +67,8 @@ pub(super) struct AddArgs {
     new: Option<String>,
     #[command(flatten)]
     addresses: Addresses,
+    #[command(flatten)]
+    restore: RestoreFlags,
     /// Logins, or aliases of ssh's configuration
     #[arg(required = true, value_name = "[USER@]HOST[:PORT]", value_parser = Login::parse)]
     logins: Vec<Login>,
@@ -75,9 +81,9 @@ impl AddArgs {
             .release
             .as_deref()
             .map_or_else(Release::this_program, Release::open)?;
-        let selected = match self.new {
-            Some(_) => None,
-            None => selection::cluster(host, folder).await?,
+        let selected = match self.new.is_some() || self.restore.is_wanted() {
+            true => None,
+            false => selection::cluster(host, folder).await?,
         };
         let is_new = selected.is_none();
         let name = match is_new {
@@ -98,6 +104,7 @@ impl AddArgs {
         // An interrupted run may have founded the cluster without saving its context.
         let cluster =
             selected.unwrap_or_else(|| Context::of_client(machines[0].shell.client(None), folder));
+        let site = self.restore.read(&cluster)?;
         self.plan(&cluster, is_new, &machines).await?;
         all_of(side_by_side(machines.iter_mut().map(|machine| machine.prepare(&release))).await)?;
 
@@ -108,7 +115,11 @@ impl AddArgs {
         }
         let joiner = Joiner::new(&cluster, &self.addresses, self.labels());
         if actions[0] == Action::Found {
-            machines[0].row.settle(joiner.found(&machines[0]).await)?;
+            let founded = match &site {
+                Some(site) => joiner.restore(&machines[0], site).await,
+                None => joiner.found(&machines[0]).await,
+            };
+            machines[0].row.settle(founded)?;
         }
         if is_new {
             contexts::save_managers(folder, &name, &[self.logins[0].url()], true)?;
@@ -119,12 +130,16 @@ impl AddArgs {
             .zip(actions)
             .map(|(machine, action)| joiner.settle(machine, action));
         let joined = side_by_side(joins).await;
-        let nodes = cluster.nodes().await?;
+        let mut nodes = cluster.nodes().await?;
+        nodes.retain(|node| !add::is_lost(node));
         let releases = compare_releases(&cluster, &machines).await;
         remember_managers(folder, &name, &nodes)?;
         let paths = check_paths(&cluster).await;
         all_of(joined.into_iter().chain([releases, paths]))?;
         conclude(&nodes, is_new.then_some(&name))?;
+        if site.is_some() {
+            site::advise(&cluster).await?;
+        }
         if is_new {
             check_context(&self.logins[0]).await?;
         }
@@ -143,7 +158,12 @@ impl AddArgs {
         candidates: &[Candidate<'_>],
     ) -> anyhow::Result<(Vec<Action>, Vec<Node>)> {
         let machines = Vec::from_iter(candidates.iter().map(Candidate::observed));
-        let all = match !is_new || candidates[0].membership.control_available {
+        let has_cluster = !is_new || candidates[0].membership.control_available;
+        if has_cluster && self.restore.is_wanted() {
+            restore::check_restored(cluster, &self.logins[0]).await?;
+        }
+
+        let all = match has_cluster {
             true => cluster.nodes().await?,
             false => Vec::new(),
         };

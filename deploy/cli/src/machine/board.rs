@@ -60,6 +60,11 @@ impl Row<'_> {
         screen.show(lines);
     }
 
+    /// Draws the board anew from now on. A terminal would otherwise overwrite the lines that were printed below it.
+    pub(crate) fn continue_below(&self) {
+        self.board.0.lock().0 = Screen::new(false);
+    }
+
     /// Shows a failure in the line, and puts the machine's name before its error.
     pub(crate) fn settle<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<T> {
         result.map_err(|error| {

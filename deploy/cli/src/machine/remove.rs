@@ -31,7 +31,7 @@ Example:
   shoal machine rm w2"
 )]
 pub(super) struct RemoveArgs {
-    /// Go on although a machine has the only copy of a volume or an image
+    /// Go on although a machine has the only copy of a volume, an image or backups
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -155,7 +155,8 @@ impl RemoveArgs {
             }
             false => Vec::new(),
         };
-        remove::check_volumes(node, &volumes, &drained)?;
+        let targets = node::targets::all(context).await?;
+        remove::check_data(node, &volumes, &drained, &targets)?;
         if before_drain {
             return Ok(());
         }

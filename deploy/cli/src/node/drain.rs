@@ -62,6 +62,11 @@ impl DrainArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let node = super::node(context, &self.node).await?;
         announce_drain(context, &node, self.keep_volumes).await?;
+        // A node that keeps its volumes is meant to come back.
+        if !self.keep_volumes {
+            super::targets::announce(context, &node).await;
+        }
+
         let path = format!("/shoal/v1/nodes/{}/drain", node.id);
         let deadline = self.deadline.map(duration::show);
         context

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use shoal_api_types::Labels;
+use shoal_proto::backup::Cover;
+use shoal_proto::extension::backups::{BACKUP, VOLUME_COPIES};
 use shoal_proto::extension::host::SECURITY_OPT;
 use shoal_proto::extension::ports::{PUBLISH_ON, merge_publish_on};
 use shoal_proto::spec::ServiceSpec;
@@ -21,6 +23,18 @@ fn with_profile(option: &str) -> Result<String, String> {
 }
 
 impl ServiceSettings {
+    /// Returns the protection that the flags turn off.
+    pub(super) fn ended(&self) -> Cover {
+        let is_off = |wanted: &str, is_none: fn(&str) -> bool| {
+            let mut given = self.flags.given.iter();
+            given.any(|(label, value)| label == wanted && is_none(value))
+        };
+        Cover {
+            backups: is_off(BACKUP, str::is_empty),
+            copies: is_off(VOLUME_COPIES, |value| matches!(value.trim(), "" | "0")),
+        }
+    }
+
     /// Sets the label of each given flag. An empty value removes the label.
     pub(super) fn apply(&self, labels: &mut Labels) {
         for (label, given) in &self.flags.given {

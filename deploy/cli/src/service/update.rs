@@ -14,6 +14,7 @@ use super::create::{Resolved, with_tag};
 use super::flags::SpecFlags;
 use super::spec::{self, edit, parse_all};
 use super::{references, routes};
+use crate::backup::accept::confirm_end;
 use crate::client::escape;
 use crate::context::Context;
 use crate::credentials::AUTH_HEADER;
@@ -187,6 +188,7 @@ impl UpdateArgs {
 
         let login = super::registry_auth(context, &self.spec, &body).await;
         send(context, &service, body, self.rollback, login).await?;
+        confirm_end(context, &service.id, self.spec.settings.ended()).await?;
         output::line(&self.service)?;
         if self.spec.detach {
             return Ok(());

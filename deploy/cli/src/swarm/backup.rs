@@ -7,12 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use shoal_api_types::{CheckedBackup, NeededImage};
 
+use super::site::{self, SiteFlags};
 use crate::archive_file::{Keep, save_to};
-use crate::backup::access::AccessFlags;
-use crate::backup::events::follow;
 use crate::backup::password::PasswordFile;
-use crate::backup::until;
-use crate::client::{Request, escape, is_not_found};
+use crate::client::Request;
 use crate::context::Context;
 use crate::image::content;
 use crate::output;
@@ -93,7 +91,7 @@ fn name_images(images: &[NeededImage]) {
 #[derive(Debug, Args)]
 #[command(
     after_help = "This node becomes the only manager. Nodes of the swarm connect to it if it has the address of a
-former manager; other nodes join again.
+former manager; other nodes join again. 'shoal machine add --restore' brings a site back through ssh.
 
 Example:
   shoal swarm restore --passphrase-file key.txt swarm.backup
@@ -113,13 +111,7 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["file", "check", "force"])]
     target: Option<String>,
     #[command(flatten)]
-    access: AccessFlags,
-    /// Take the target's last state up to this time
-    #[arg(long, value_name = "TIME", requires = "target")]
-    at: Option<String>,
-    /// File with the password that the target had at the time of that state
-    #[arg(long, value_name = "FILE", requires = "target")]
-    former_password_file: Option<PathBuf>,
+    site: SiteFlags,
     /// Tell a cluster that was restored from a target that it is no rehearsal
     #[arg(long, conflicts_with_all = ["file", "check", "target"])]
     confirm: bool,
@@ -180,39 +172,13 @@ impl RestoreArgs {
         location: &str,
         password_file: &Path,
     ) -> anyhow::Result<()> {
-        let password = PasswordFile::read(password_file)?.password();
-        let mut access = self.access.read(location, password)?;
-        if let Some(file) = &self.former_password_file {
-            access.former_password = PasswordFile::read(file)?.password();
-        }
-        let until = until(context, self.at.as_deref())?;
-        let image = context
-            .client
-            .get(format!("/images/{}/json", escape(&access.image)))
-            .done()
-            .await;
-        if image.as_ref().is_err_and(is_not_found) {
-            crate::image::pull::pull_for_use(context, &access.image).await?;
-        }
+        let site = self.site.read(context, location, password_file)?;
+        site.restore(context, |request| self.with_addresses(request))
+            .await?;
 
-        let request = self.with_addresses(context.client.post("/shoal/v1/site/restore"));
-        follow(
-            request
-                .query_some("at", until)
-                .body(serde_json::to_value(access)?),
-        )
-        .await?;
-        output::note(
-            "WARNING: The restored services hold the real secrets, and can reach the real mail servers, payment \
-             services and databases. Rehearse only on machines that cannot.",
-        );
         let swarm = context.swarm().await?;
         super::token::print_join_command(context, "worker", &swarm.join_tokens.worker).await?;
-        output::line(
-            "After the joins, bring the volumes back with `shoal backup restore --all`.\n\
-             Unless this is a rehearsal, finish with `shoal swarm restore --confirm`.",
-        )?;
-        print_unlock_key(context).await
+        site::advise(context).await
     }
 
     async fn restore_file(&self, context: &Context, passphrase_file: &Path) -> anyhow::Result<()> {
@@ -252,7 +218,7 @@ impl RestoreArgs {
 }
 
 /// The backup may bring back a key that the operator no longer has.
-async fn print_unlock_key(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn print_unlock_key(context: &Context) -> anyhow::Result<()> {
     match super::unlock_key(context).await?.as_str() {
         "" => Ok(()),
         key => super::print_unlock(key),

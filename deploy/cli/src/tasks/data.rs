@@ -37,8 +37,13 @@ pub(crate) async fn lost_with(context: &Context, node: &str) -> anyhow::Result<V
     {
         let name = &volume.name;
         let node = &volume.node;
+        let spare = match (volume.standbys.is_empty(), volume.backed_up_at.is_empty()) {
+            (false, _) => format!(" run 'shoal volume promote {name}',"),
+            (true, false) => format!(" run 'shoal backup restore {name}',"),
+            (true, true) => String::new(),
+        };
         warnings.push(format!(
-            "{node} has the volume {name} of {}: let the machine join again, or give the data up with \
+            "{node} has the volume {name} of {}: let the machine join again,{spare} or give the data up with \
              'shoal volume forget {name} {node}'",
             volume.services.join(", ")
         ));

@@ -461,24 +461,17 @@ fn follow_is_recommended_until_it_applies() {
 
 #[test]
 fn a_pem_header_is_found_as_long_as_it_opens_a_target() {
-    use shoal_proto::backup::{Hidden, Location, Retention, Target};
+    use shoal_proto::backup::{Hidden, Location, Target};
 
     const HEADER: &str = "-----BEGIN PRIVATE KEY-----";
     let findings = |password: &str, others: &[&str]| {
         let target = Target {
-            location: Location::Folder {
-                path: "/shelf".into(),
-                node: None,
-            },
-            restic: Arc::default(),
             password: Hidden::new(password),
             former_passwords: others.iter().copied().map(Hidden::new).collect(),
-            node_password: Hidden::default(),
-            node_key: None,
-            schedule: String::new(),
-            time_zone: None,
-            keep: Retention::default(),
-            has_state: true,
+            ..Target::at(Location::Folder {
+                path: "/shelf".into(),
+                node: None,
+            })
         };
         let fault = PasswordFault::of(&target).map(|fault| ("shelf".to_owned(), fault));
         after(|cluster| cluster.backup_passwords.extend(fault))

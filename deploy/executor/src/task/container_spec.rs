@@ -76,6 +76,7 @@ pub(crate) fn create_request(
     host::add_options(&mut host_config, task)?;
     let internal = InternalOptions {
         files: files(container, dependencies, values)?,
+        secret_env: Vec::new(),
         attachments,
         task: Some(task.id),
         task_labels: resource_labels(task),

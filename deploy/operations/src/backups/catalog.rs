@@ -63,10 +63,16 @@ impl Backups {
             name.is_empty() || one.service == *name || one.volumes.contains_key(name)
         });
         all.retain(|(_, one)| is_visible(caller, store, one));
-        all.sort_by_key(|(_, one)| one.at);
+        // Only the backups of one cluster have an order that needs no clock.
+        let own = store.cluster().map(|cluster| cluster.id.to_string());
+        let now = manager.now();
+        all.sort_by_key(|(_, one)| {
+            let is_own = Some(&one.cluster) == own.as_ref();
+            (is_own.then(|| one.rank(now)), one.at)
+        });
         Ok(all
             .into_iter()
-            .map(|(target, one)| shown(target, one))
+            .map(|(target, one)| shown(store, target, one))
             .collect())
     }
 }
@@ -78,7 +84,9 @@ pub(super) fn ready_targets(store: &Store) -> Vec<String> {
     ready.map(|(name, _)| name.clone()).collect()
 }
 
-fn shown(target: String, snapshot: Snapshot) -> Backup {
+fn shown(store: &Store, target: String, snapshot: Snapshot) -> Backup {
+    let record = store.protection(&snapshot.service);
+    let tried_at = record.and_then(|record| record.trials.get(&snapshot.id));
     let is_state = snapshot.service.is_empty();
     Backup {
         id: snapshot.id,
@@ -92,5 +100,7 @@ fn shown(target: String, snapshot: Snapshot) -> Backup {
         },
         volumes: snapshot.volumes.into_keys().filter(|_| !is_state).collect(),
         size_bytes: snapshot.bytes,
+        tried_at: tried_at.map(ToString::to_string).unwrap_or_default(),
+        is_repaired: snapshot.is_repaired,
     }
 }

@@ -1,11 +1,11 @@
 //! The runs and checks that a user asks for.
 
-use shoal_backup::Order;
 use shoal_manager::ManagerHandle;
-use shoal_manager::duty::backups::{Reporter, perform, repository, target_in};
+use shoal_manager::duty::backups::{Reporter, check, perform, repair, target_in};
 use shoal_manager_core::data::backups::{self, Subject};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::Chore;
+use shoal_proto::backup::check::Extent;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
 
@@ -45,7 +45,12 @@ impl Backups {
         chore: Chore,
     ) -> Result<Vec<Subject>, Failure> {
         backups::check_confirmed(store)?;
-        target_in(store, name)?;
+        if store.damage(target_in(store, name)?).is_some() && chore == Chore::Prune {
+            return Err(Failure::conflict(format!(
+                "the target {name} was found damaged: run `shoal backup repair {name}` first"
+            )));
+        }
+
         let mut subjects = Subject::all(store);
         subjects.retain(|one| one.target == name && one.chore == chore);
         Ok(subjects)
@@ -80,22 +85,39 @@ impl Backups {
         reads_data: bool,
         reporter: &Reporter,
     ) -> Result<(), Failure> {
-        let store = manager.local();
-        let target = target_in(&store, name)?;
         let nodes = self.nodes(manager);
-        let reporter = reporter.about(name);
-        let order = Order::Check {
-            repository: repository(target),
-            reads_data,
+        let reporter = &reporter.about(name);
+        let extent = if reads_data {
+            Extent::All
+        } else {
+            Extent::Structure
         };
-        nodes
-            .order(nodes.runner(target, None), order, &reporter)
-            .await
-            .result?;
+        check(&nodes, &manager.local(), name, extent, reporter).await??;
+
+        let store = manager.read().await?;
+        if let Some(earlier) = store.damage(target_in(&store, name)?) {
+            return Err(Failure::conflict(format!(
+                "the structure is whole, but only --read-data checks the earlier damage: {}",
+                earlier.reason
+            )));
+        }
         reporter.tell(match reads_data {
             true => "all backups are whole",
             false => "no backup lacks a part; --read-data also reads the contents",
         });
         Ok(())
+    }
+
+    pub async fn repair(
+        &self,
+        manager: &ManagerHandle,
+        name: &str,
+        is_dry_run: bool,
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let store = manager.read().await?;
+        backups::check_confirmed(&store)?;
+        let reporter = &reporter.about(name);
+        repair(&self.nodes(manager), &store, name, is_dry_run, reporter).await
     }
 }

@@ -181,7 +181,9 @@ async fn verify(
         .map(|one| one.id.to_string());
     let mut states = snapshots(nodes, target, reporter).await?;
     states.retain(|one| one.service.is_empty() && Some(&one.cluster) == cluster.as_ref());
-    let newest = states.into_iter().max_by_key(|one| one.at);
+    let newest = states
+        .into_iter()
+        .max_by_key(|one| one.rank(nodes.manager.now()));
     let newest = newest.ok_or_else(|| Failure::unavailable("the target has lost the state"))?;
 
     let own = nodes.manager.node_id();

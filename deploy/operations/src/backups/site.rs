@@ -1,5 +1,6 @@
 //! Brings a whole site back from a target: the state with its images, then the volumes, then the confirmation.
 
+use std::cmp::Reverse;
 use std::path::Path;
 
 use futures::StreamExt;
@@ -7,6 +8,7 @@ use shoal_api_types::BackupAccess;
 use shoal_backup::{
     IMAGES_FOLDER, Order, Repository, Restore, STATE_FILE, Ticket, archive_of, digest_of,
 };
+use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
@@ -27,7 +29,7 @@ use tokio_util::io::ReaderStream;
 use super::Backups;
 use super::password::note_password;
 use super::restore::{Catalog, Wish};
-use super::target::{location, or_default};
+use super::target::{location, options, or_default};
 use crate::admission::send_own;
 use crate::outside::start_here;
 use crate::rights::Caller;
@@ -50,6 +52,7 @@ impl Backups {
             },
             password: access.password.clone(),
             key: None,
+            options: options(access)?,
         };
         let states = self.states(&repository, until, reporter).await?;
         let state = &states[0];
@@ -108,8 +111,13 @@ impl Backups {
         let listing = start_here(&self.worker, Order::List(repository.clone()));
         let listed = follow(Ok(listing), reporter).await.result?;
         let mut states = Vec::from_iter(listed.snapshots.iter().filter_map(snapshot));
-        states.retain(|one| one.service.is_empty() && until.is_none_or(|until| one.at <= until));
-        states.sort_by_key(|one| std::cmp::Reverse(one.at));
+        states.retain(|one| one.service.is_empty() && !one.is_repaired);
+        states.retain(|one| until.is_none_or(|until| one.at <= until));
+        // Only times tell the last cluster that has used the target. Its own states have an order without a clock.
+        let now = SystemClock.now();
+        let last = states.iter().max_by_key(|one| (one.at <= now, one.at));
+        let cluster = last.map(|one| one.cluster.clone());
+        states.sort_by_key(|one| Reverse((Some(&one.cluster) == cluster.as_ref(), one.rank(now))));
         if states.is_empty() {
             let until = until.map_or(String::new(), |at| format!(" up to {}", at.whole_seconds()));
             let location = &repository.location;
@@ -293,10 +301,8 @@ async fn restore_group(
 ) -> usize {
     let admin = &Caller::Manager;
     let mut wishes = vec![wish];
-    if matches!(
-        wishes[0].find(nodes, admin, catalog, reporter).await,
-        Ok(None)
-    ) {
+    let common = wishes[0].find(nodes, admin, catalog, reporter).await;
+    if common.is_ok_and(|found| found.is_none_or(|found| wishes[0].is_outdated(&found, catalog))) {
         let Wish { volumes, until, .. } = wishes.remove(0);
         wishes.extend(volumes.into_iter().map(|volume| Wish {
             volumes: vec![volume],
@@ -310,7 +316,7 @@ async fn restore_group(
         let reporter = &reporter.about(wish.names());
         let restored = match wish.find(nodes, admin, catalog, reporter).await {
             Err(failure) => Err(failure),
-            Ok(Some(found)) => wish.fulfil(nodes, found, reporter).await,
+            Ok(Some(found)) => wish.fulfil(nodes, &found, reporter).await,
             Ok(None) => Err(Failure::not_found(format!(
                 "no backup has this volume: let its services start empty with `shoal volume forget {} {}`",
                 wish.names(),
@@ -330,10 +336,12 @@ async fn replace_nodes(manager: &ManagerHandle, reporter: &Reporter) -> Result<(
     let store = manager.read().await?;
     for (lost, new) in replacements(&store) {
         if new.spec.labels.is_empty() && !lost.spec.labels.is_empty() {
-            let spec = NodeSpec {
+            let mut spec = NodeSpec {
                 labels: lost.spec.labels.clone(),
                 ..new.spec.clone()
             };
+            // The login leads to the lost machine, whose address may belong to a stranger by now.
+            spec.labels.remove(shoal_proto::spec::LOGIN_LABEL);
             let (id, version) = (new.id, new.meta.version);
             send_own(manager, ControlRequest::UpdateNode { id, version, spec }).await?;
         }

@@ -8,8 +8,10 @@ use shoal_api_types::{BackupAccess, BackupTarget, NewBackupTarget};
 use shoal_backup::{Order, Repository};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
-use shoal_manager::duty::backups::{Nodes, Reporter, repository};
+use shoal_manager::duty::backups::{Nodes, Reporter, compare, repository, repository_id};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::old::requests::{SOUNDNESS, meet};
+use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{
     BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Retention, Target,
 };
@@ -74,6 +76,37 @@ fn quoted(key: &str) -> Hidden {
     Hidden::new(format!("`{key}`"))
 }
 
+/// Returns restic's extended options. Those of other back ends could run a program, so only S3 and folders have any.
+pub(super) fn options(access: &BackupAccess) -> Result<Vec<String>, Failure> {
+    let prefix = if access.location.starts_with("s3:") {
+        "s3."
+    } else {
+        "local."
+    };
+    let is_valid = |option: &&String| {
+        let key = option
+            .split_once('=')
+            .and_then(|(key, _)| key.strip_prefix(prefix));
+        key.is_some_and(|key| !key.is_empty()) && !option.contains(char::is_control)
+    };
+    match access.options.iter().find(|option| !is_valid(option)) {
+        None => Ok(access.options.clone()),
+        Some(option) => Err(Failure::invalid(format!(
+            "invalid value {option:?} of --option: expected {prefix}KEY=VALUE, as `restic options` lists them"
+        ))),
+    }
+}
+
+fn checks(text: &str) -> Result<Checks, Failure> {
+    let mut all = Checks::ALL.into_iter();
+    all.find(|one| text.is_empty() || one.as_str() == text)
+        .ok_or_else(|| {
+            Failure::invalid(format!(
+                "invalid value {text:?} of --check: expected data, structure or none"
+            ))
+        })
+}
+
 pub(super) fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
     if text.is_empty() { default } else { text }
 }
@@ -97,6 +130,11 @@ impl Backups {
         let reporter = &reporter.about(name);
         let location = location(access, node)?;
         check_password(access.password.reveal())?;
+        let options = options(access)?;
+        let checks = checks(&wanted.check)?;
+        if !options.is_empty() || !wanted.check.is_empty() {
+            meet(&manager.read().await?, &[SOUNDNESS])?;
+        }
         let keep = match wanted.keep.as_str() {
             "" => Retention::default(),
             text => Retention::parse(text).ok_or_else(|| {
@@ -124,16 +162,15 @@ impl Backups {
             .for_each(|warning| reporter.tell(warning));
 
         let mut target = Target {
-            location,
             restic: Arc::new(restic),
             password: access.password.clone(),
-            former_passwords: Vec::new(),
-            node_password: Hidden::default(),
-            node_key: None,
             schedule: or_default(&wanted.schedule, DEFAULT_SCHEDULE).to_owned(),
             time_zone: Some(wanted.time_zone.clone()).filter(|zone| !zone.is_empty()),
             keep,
             has_state: !wanted.without_state,
+            checks,
+            options,
+            ..Target::at(location)
         };
         let nodes = self.nodes(manager);
         let put = |target: &Target| {
@@ -158,12 +195,15 @@ impl Backups {
             }
         }
         put(&target).await?;
+        if let Err(failure) = compare(&nodes, name, reporter).await.flatten() {
+            reporter.tell(format!("warning: {failure}"));
+        }
         reporter.tell(format!("ready; services use it with --backup {name}"));
         Ok(())
     }
 }
 
-/// Writes to the target, and returns it with the password and the key of the nodes.
+/// Writes to the target, and returns it with its id, and with the password and the key of the nodes.
 async fn test(
     nodes: &Nodes,
     target: &Target,
@@ -194,11 +234,14 @@ async fn test(
         ..target.clone()
     };
 
-    if let Some(node) = target.location.node() {
-        let opening = Order::Open(repository(&tested));
-        nodes.order(node, opening, reporter).await.result?;
-    }
-    Ok(tested)
+    let opening = Order::Open(repository(&tested));
+    let opened = nodes
+        .order(nodes.runner(target, None), opening, reporter)
+        .await;
+    Ok(Target {
+        repository_id: repository_id(opened.result?),
+        ..tested
+    })
 }
 
 /// Nodes that come later need no proof, because restic never creates a missing repository for a backup.
@@ -241,14 +284,17 @@ pub fn list_targets(store: &Store) -> Vec<BackupTarget> {
         let saved_at = store
             .runs("", name, Chore::Backup)
             .and_then(|runs| runs.succeeded_at);
+        let checked_at = store.inspection(target).and_then(|known| known.passed_at);
+        let node = target.location.node();
         BackupTarget {
+            node_id: node.map(|node| node.to_string()).unwrap_or_default(),
+            check: target.checks.as_str().to_owned(),
+            checked_at: checked_at.map(|at| at.to_string()).unwrap_or_default(),
+            is_damaged: store.damage(target).is_some(),
+            options: target.options.clone(),
             name: name.clone(),
             location: target.location.to_string(),
-            node: target
-                .location
-                .node()
-                .map(|node| store.node_name(node))
-                .unwrap_or_default(),
+            node: node.map(|node| store.node_name(node)).unwrap_or_default(),
             image: target.restic.task.container.image.clone(),
             schedule: target.schedule.clone(),
             time_zone: target.time_zone.clone().unwrap_or_else(|| "UTC".to_owned()),

@@ -10,6 +10,7 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::data::mover;
 use shoal_manager_core::services::revision;
+use shoal_manager_core::services::stack::with_protection;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
 use shoal_proto::backup::BackupRequest;
@@ -99,7 +100,8 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
             })
         }
         Request::SteerService { id, steering } => steer(deployer, *id, steering),
-        Request::RunJob { id, replace: _ } => {
+        Request::RunJob { id, replace: _ }
+        | Request::Backups(BackupRequest::Accept { service: id, .. }) => {
             let (scope, present) = deployer.service(*id)?;
             check_present(scope, &present.spec)
         }
@@ -259,8 +261,15 @@ fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
 }
 
 fn stack_service(scope: Scope<'_>, spec: &ServiceSpec, file: Option<&StackRequest>) -> Verdict {
-    service(scope, spec, by_name(scope, &spec.name), file)
-        .map_err(|refusal| refusal.about(&format!("service {:?}", spec.name)))
+    let stack = scope.store.stack_by_name(scope.stack);
+    let kept = stack.map(|stack| with_protection(scope.store, stack, spec));
+    service(
+        scope,
+        kept.as_ref().unwrap_or(spec),
+        by_name(scope, &spec.name),
+        file,
+    )
+    .map_err(|refusal| refusal.about(&format!("service {:?}", spec.name)))
 }
 
 fn output(deployer: Deployer<'_>, backup: &Snapshot) -> Verdict {

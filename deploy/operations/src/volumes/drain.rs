@@ -24,16 +24,22 @@ pub async fn outlook(manager: &ManagerHandle, store: &Store, node: NodeId) -> Ve
     let measured = Measurements::take(manager, &volumes, Sizes::OfVolumes).await;
     let shown = |one: &Outlook| DrainedVolume {
         volume: measured.show(store, &one.volume),
-        obstacle: obstacle(one),
+        obstacle: obstacle(store, one),
     };
     outlooks.iter().map(shown).collect()
 }
 
-fn obstacle(outlook: &Outlook) -> String {
+fn obstacle(store: &Store, outlook: &Outlook) -> String {
     let Err(reason) = &outlook.target else {
         return String::new();
     };
+    let volume = &outlook.volume;
+    let is_lost = !store
+        .node(volume.node)
+        .is_some_and(|node| node.status.is_responsive());
+    let fails_over = is_lost && volume.standbys.iter().any(|one| !one.points.is_empty());
     let fate = match outlook.affinity {
+        VolumeAffinity::Preferred if fails_over => "go on from its standby copy",
         VolumeAffinity::Follow => "stay on the node",
         VolumeAffinity::Required => "stop until the node is active again",
         VolumeAffinity::Preferred | VolumeAffinity::None => "start elsewhere without this data",

@@ -11,7 +11,7 @@ use shoal_proto::volume::CopyState::{Closed, Open, Partial, Removed, Retired, Ve
 
 use super::*;
 use crate::volume::hidden::LIFETIME;
-use crate::volume::{Description, Incoming, Progress, VolumeStoreOptions, VolumeUsers};
+use crate::volume::{Description, Incoming, Progress, Shadows, VolumeStoreOptions, VolumeUsers};
 
 const ID: VolumeId = VolumeId::from_bits(7);
 const OLD: Mark = Mark { id: ID, epoch: 1 };
@@ -453,4 +453,53 @@ fn a_move_begins_with_the_shadow_unless_that_has_the_newest_point() {
         std::fs::read_to_string(node.receive(OLD).unwrap().data.join("rows")).unwrap(),
         "orders"
     );
+}
+
+#[test]
+fn a_standby_copy_expires_only_a_whole_week_after_the_node_has_joined_again() {
+    let mut node = Node::empty();
+    add_point(&node, Role::Standby, "orders");
+    add_point(&node, Role::Shadow, "orders");
+    node.store.set_needs(Needs::default()).unwrap();
+    node.store.expire_copies();
+    node.store.leave_cluster().unwrap();
+    node.clock.advance(LIFETIME);
+
+    node.store.set_needs(Needs::default()).unwrap();
+    node.store.expire_copies();
+    assert_eq!(node.rows().len(), 2);
+    node.wait_a_week();
+    assert!(node.rows().is_empty());
+}
+
+#[test]
+fn outside_of_a_cluster_only_a_prune_removes_a_standby_copy() {
+    let mut node = Node::empty();
+    add_point(&node, Role::Standby, "orders");
+    add_point(&node, Role::Shadow, "orders");
+    add_point(&node, Role::Restored, "restored");
+    node.need("db");
+    node.store.leave_cluster().unwrap();
+    node.wait_a_week();
+    node.wait_a_week();
+    assert_eq!(node.rows(), ["orders", "orders"]);
+
+    node.store.prune_copies(&Filters::default()).unwrap();
+    assert!(node.rows().is_empty());
+}
+
+#[test]
+fn a_shadow_gives_way_unless_its_standby_copy_is_behind() {
+    let node = Node::empty();
+    add_point(&node, Role::Shadow, "shadow");
+    drop(node.store.take_spares(&[(Role::Standby, "db".into(), ID)]));
+    node.store.discard_shadows(Shadows::All);
+    assert_eq!(node.rows(), ["shadow"]);
+
+    add_point(&node, Role::Standby, "standby");
+    node.need("db");
+    node.store.discard_shadows(Shadows::Needless);
+    assert_eq!(node.rows().len(), 2);
+    node.store.discard_shadows(Shadows::All);
+    assert_eq!(node.rows(), ["standby"]);
 }

@@ -49,7 +49,9 @@ impl LostNodes {
             }
         }
         if !overdue.is_empty() {
-            let needed = required_homes(store);
+            let mut needed = required_homes(store);
+            let targets = store.backup_targets();
+            needed.extend(targets.filter_map(|(_, target)| target.location.node()));
             overdue.retain(|node| !needed.contains(node) && !has_awaited_volumes(store, *node));
         }
         overdue

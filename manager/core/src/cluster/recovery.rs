@@ -58,6 +58,13 @@ pub fn next_version(store: &Store, now: Timestamp) -> u64 {
         .max(store.version().saturating_add(LEAP))
 }
 
+/// Returns whether a time lies before the last recovery, whose version the clock has given.
+pub(crate) fn precedes(store: &Store, time: Timestamp) -> bool {
+    let seconds = time.since(Timestamp::ZERO).as_secs();
+    let last = store.cluster().and_then(|one| one.recovery.as_ref());
+    last.is_some_and(|last| seconds <= last.version / VERSIONS_PER_SECOND)
+}
+
 /// Describes the loss of all changes after this state. The changes themselves cannot be read any more.
 pub fn describe_loss(store: &Store) -> String {
     let objects = store.small_objects();

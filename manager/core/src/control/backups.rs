@@ -5,8 +5,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 
-use super::name_conflict;
-use crate::data::backups::{self, records};
+use super::{name_conflict, service};
+use crate::data::backups::{self, cover, findings, records};
 use crate::services::validate;
 use crate::store::change::Change;
 use crate::store::{Store, no_target};
@@ -35,6 +35,13 @@ pub(super) fn plan(
             points::restore(store, volumes, *node, *at, now)
         }
         BackupRequest::Note(note) => Ok(Vec::from_iter(records::note(store, note, now))),
+        BackupRequest::Finding {
+            repository_id,
+            finding,
+        } => Ok(findings::plan(store, repository_id, finding, now)),
+        BackupRequest::Accept { service, only } => {
+            Ok(cover::accept(store, service::find(store, *service)?, *only))
+        }
         BackupRequest::Review => Ok(backups::review(store, now)),
         BackupRequest::Confirm if !store.is_unconfirmed() => Ok(Vec::new()),
         BackupRequest::Confirm => Ok(change_cluster(store, |cluster| {
@@ -109,7 +116,9 @@ fn remove_target(store: &Store, name: &str) -> Result<Vec<Change>, Failure> {
     if store.backup_targets().all(|(known, _)| known != name) {
         return Err(no_target(name));
     }
-    Ok(change_cluster(store, |cluster| {
+    let mut changes = findings::release(store, name);
+    changes.extend(change_cluster(store, |cluster| {
         cluster.backup_targets.remove(name);
-    }))
+    }));
+    Ok(changes)
 }

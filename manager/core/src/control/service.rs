@@ -217,6 +217,7 @@ pub(super) fn update(
     let (spec, scaling_warning) = revision::for_update(&spec, &service.spec);
     warnings.extend(scaling_warning);
     warnings.extend(lifted::warnings(&service.spec, &spec));
+    warnings.extend(crate::volumes::names::warnings(&service.spec, &spec));
     revision::check_growth(store, service, &spec, now)?;
     let updated = revision::update(store, service, spec, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))

@@ -4,10 +4,13 @@
 //! `manager/src/duty/backups.rs` carries these decisions out on the leader, and notes each result in the store.
 //! A run is due until such a note exists, so a change of the leader loses none.
 
+pub mod cover;
 pub mod due;
+pub(crate) mod findings;
 pub(crate) mod records;
 pub mod restore;
 pub mod retention;
+pub mod soundness;
 mod standbys;
 mod subject;
 pub mod turns;
@@ -16,7 +19,7 @@ use shoal_proto::backup::Target;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-pub use self::subject::{Data, Subject, backed_up_at};
+pub use self::subject::{Data, Subject};
 use crate::store::Store;
 use crate::store::calendar::Calendar;
 use crate::store::change::Change;
@@ -25,7 +28,12 @@ use crate::store::change::Change;
 pub fn review(store: &Store, now: Timestamp) -> Vec<Change> {
     let subjects = Subject::all(store);
     let mut changes = records::review(store, &subjects, now);
-    changes.extend(standbys::review(store, &subjects, now));
+    let standbys = standbys::wanted(store, &subjects, now);
+    for volume in store.volumes() {
+        let placed = standbys::placed(store, volume, standbys.get(&volume.id));
+        let next = cover::noted(store, placed.as_ref().unwrap_or(volume)).or(placed);
+        changes.extend(next.map(Change::update));
+    }
     changes
 }
 

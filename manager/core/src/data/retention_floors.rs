@@ -11,6 +11,7 @@ use shoal_proto::object::{Cluster, UserRole};
 use shoal_proto::spec::ServiceSpec;
 
 use crate::services::revision::is_same;
+use crate::services::stack::with_protection;
 use crate::store::Store;
 use crate::store::change::{Change, Object};
 
@@ -63,12 +64,18 @@ fn choices<'a>(
             });
             Vec::from_iter(is_chosen.then_some(&new.spec))
         }
-        Object::Stack(stack) if stack.revision.rollback_to.is_some() => {
-            stack.revision.spec.service_specs().collect()
-        }
         Object::Stack(stack) => {
-            let services = stack.revision.spec.services.values();
-            services.map(|service| &service.spec).collect()
+            let spec = &stack.revision.spec;
+            let orphans = spec
+                .orphans
+                .values()
+                .filter(|_| stack.revision.rollback_to.is_some());
+            let specs = spec.services.values().chain(orphans).map(|one| &one.spec);
+            // A retention that no file has named stays, and so does its floor.
+            let is_chosen = |spec: &&ServiceSpec| {
+                with_protection(store, stack, spec).backup.keep == spec.backup.keep
+            };
+            specs.filter(is_chosen).collect()
         }
         _ => Vec::new(),
     }

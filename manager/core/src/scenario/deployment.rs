@@ -6,6 +6,7 @@ mod imported;
 mod interference;
 mod order;
 mod property;
+mod protection;
 mod removal;
 mod revisions;
 

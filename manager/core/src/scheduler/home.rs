@@ -2,7 +2,8 @@
 //!
 //! ## Design notes
 //! On any other node the task would start without its data. Only the affinity `preferred` allows that, and only for a
-//! drain, a constraint or the lasting loss of the node. A lack of room or a series of crashes moves no slot.
+//! drain, a constraint or the lasting loss of the node. If that node is lost, a standby copy comes first.
+//! A lack of room or a series of crashes moves no slot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, Volume};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
 
@@ -133,24 +134,23 @@ pub(super) fn claims(
         return true;
     };
 
-    let is_lost = matches!(home.obstacle, Some(Reason::NodeDown | Reason::NodeRemoved));
-    let failover = is_lost
-        .then(|| failover(&draft.store, task, draft.now))
-        .flatten();
-    let outlook = match (home.leaves_at(draft), failover) {
-        (Some(at), None) if at <= draft.now => return false,
-        (Some(at), Some(changes)) if at <= draft.now => {
-            changes.into_iter().for_each(|change| draft.push(change));
-            return claims(draft, cluster, needs, task);
-        }
-        (Some(at), failover) => {
+    let outlook = match (home.leaves_at(draft), with_standby(&draft.store, task)) {
+        (Some(at), standby) if at > draft.now => {
             draft.wake(Due::Placement, at);
-            let start = failover.map_or("elsewhere without its data", |_| "from a standby copy");
+            let start = standby.map_or("elsewhere without its data", |_| "from a standby copy");
             format!(
                 "after {} s the task starts {start}",
                 LOST_NODE_WAIT.as_secs()
             )
         }
+        (Some(_), None) => return false,
+        (Some(_), Some(volume)) => match failover(&draft.store, &volume, draft.now) {
+            Ok(changes) => {
+                changes.into_iter().for_each(|change| draft.push(change));
+                return claims(draft, cluster, needs, task);
+            }
+            Err(reason) => format!("no failover yet, because {reason}; {}", home.cure),
+        },
         (None, _) => home.cure,
     };
     explain_to(
@@ -161,11 +161,22 @@ pub(super) fn claims(
     true
 }
 
-/// Returns the changes that give a task its newest standby copy; `None` if there is none within reach.
-fn failover(store: &Store, task: &Task, now: Timestamp) -> Option<Vec<Change>> {
-    let group = points::together(store, store.ties(task).volumes.first()?);
-    let (at, node) = points::newest_standby(store, &group, None)?;
-    points::switch(store, &group, node, at, now).ok()
+/// Returns a volume of the task that is out of reach, and has a standby copy. Such a task never starts empty.
+fn with_standby(store: &Store, task: &Task) -> Option<Arc<Volume>> {
+    let mut volumes = store.ties(task).volumes.into_iter();
+    let found = volumes.find(|volume| {
+        let node = store.node(volume.node);
+        !node.is_some_and(|node| node.status.is_responsive())
+            && (volume.standbys.iter().any(|one| !one.points.is_empty())
+                || points::promotion(store, volume, None).is_ok())
+    });
+    found.cloned()
+}
+
+/// A drained node that is merely silent may still send its data.
+fn failover(store: &Store, volume: &Arc<Volume>, now: Timestamp) -> Result<Vec<Change>, String> {
+    Reason::of_absence(store, volume.node).ok_or("the node is not down")?;
+    points::fail_over(store, volume, now)
 }
 
 /// Fails with the reason if the node cannot take the task now.

@@ -24,7 +24,7 @@ mod removal;
 use shoal_proto::id::StackId;
 
 pub(crate) use self::begin::{Begun, Target, begin};
-pub use self::difference::Action;
+pub use self::difference::{Action, with_protection};
 pub use self::progress::{Progress, progress};
 pub(crate) use self::removal::remove_services;
 use crate::store::change::{Change, Expect, ObjectKey};

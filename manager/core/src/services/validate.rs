@@ -1,7 +1,7 @@
 //! Validates specs. The messages are those of swarmkit and dockerd, so that users find them on the
 //! web.
 
-mod backups;
+pub(crate) mod backups;
 mod container;
 mod host;
 mod network;

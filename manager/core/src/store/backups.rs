@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::backup::check::{Damage, Inspection};
 use shoal_proto::backup::{Chore, Protection, Retention, Runs, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ProtectionId};
@@ -58,6 +59,15 @@ impl Store {
             .slots_of_volume(volume)
             .filter_map(|(service, _)| service.spec.backup.target.as_ref());
         names.filter_map(|name| self.backup_target(name)?.location.node())
+    }
+
+    /// Returns the results of the checks of a target's repository.
+    pub fn inspection(&self, target: &Target) -> Option<&Inspection> {
+        self.protection("")?.inspections.get(&target.repository_id)
+    }
+
+    pub fn damage(&self, target: &Target) -> Option<&Damage> {
+        self.inspection(target)?.damage.as_ref()
     }
 
     /// Returns whether the cluster may be a rehearsal of a restore.

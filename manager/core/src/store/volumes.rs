@@ -40,6 +40,7 @@ pub(crate) fn handed_over(volume: &Volume, copy: OtherCopy) -> Volume {
     next.copies.retain(|other| other.node != copy.node);
     next.retired.take_if(|other| other.node == copy.node);
     next.standbys.retain(|other| other.node != copy.node);
+    next.former_standbys.retain(|other| other.node != copy.node);
     next
 }
 
@@ -134,7 +135,7 @@ impl Store {
     /// Returns whether the entry of a volume is of no use, and no report would ever delete it.
     fn is_needless(&self, volume: &Volume) -> bool {
         if self.node(volume.node).is_none() {
-            return !self.is_awaited(volume);
+            return !self.is_awaited(volume) && volume.former_standbys.is_empty();
         }
         volume.users.is_empty() && (volume.is_of_plugin || !self.knows_volumes_of(volume.node))
     }
@@ -149,6 +150,7 @@ impl Store {
         volume.storage != Storage::Shared && volume.users.iter().any(awaits)
             || !volume.copies.is_empty()
             || volume.awaits_restore
+            || volume.is_displaced
     }
 
     fn delete_volume(&mut self, id: VolumeId) {
@@ -164,6 +166,7 @@ impl Store {
             volume.copies.retain(|copy| copy.node != node);
             volume.retired.take_if(|copy| copy.node == node);
             volume.standbys.retain(|copy| copy.node != node);
+            volume.former_standbys.retain(|copy| copy.node != node);
             let heirs = Vec::from_iter(
                 volume
                     .copies

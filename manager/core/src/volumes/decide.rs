@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use shoal_proto::backup::Cover;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Origin;
 
 use super::wait::last_resort;
 use super::{next_epoch, promoted};
+use crate::cluster::recovery;
 use crate::store::Store;
 use crate::store::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
 use crate::store::constraint::all_match;
@@ -135,12 +138,15 @@ pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure
         .ok_or_else(|| Failure::not_found(format!("volume {id} not found")))?;
     check_at_rest(volume)?;
 
-    let mut next = Volume::clone(volume);
+    let mut next = Volume {
+        is_displaced: false,
+        ..Volume::clone(volume)
+    };
     let node = store.node(volume.node);
     let is_reachable = node.is_some_and(|node| node.status.is_responsive());
     let runs = |task: &&Arc<Task>| is_reachable && task.status.state >= TaskState::Starting;
     if let Some(task) = store.tasks_of_volume(volume).find(runs) {
-        if !volume.is_left() {
+        if !volume.is_left() && !volume.is_displaced {
             let task = store.place(task);
             return Err(Failure::conflict(format!(
                 "the volume {} is in use by {task}: stop or remove that service first",
@@ -156,7 +162,13 @@ pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure
         .filter(|task| store.tie_of(task).is_some());
     let mut changes = Vec::from_iter(tied.map(|task| stop(task)));
     // The entry stays as long as a node has data, whose next report would otherwise bring the volume back.
-    if node.is_none() || volume.is_missing {
+    let mut points = volume.spare_copies().flat_map(|one| &one.points);
+    if node.is_none()
+        && store.allows(Feature::SoundBackups)
+        && points.any(|at| recovery::precedes(store, *at))
+    {
+        next.former_standbys.append(&mut next.standbys);
+    } else if node.is_none() || volume.is_missing {
         let mut copies = volume.copies.iter();
         let Some(copy) = copies.find(|copy| store.has_place_for(&volume.name, copy.node)) else {
             changes.push(Change::Delete {
@@ -170,6 +182,9 @@ pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure
     next.users.clear();
     next.standing = Standing::Forgotten;
     next.awaits_restore = false;
+    next.is_displaced = false;
+    next.cover = Cover::default();
+    next.lost_since = None;
     next.standbys.clear();
     next.move_failure = None;
     changes.push(Change::update(next));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{Node, OtherCopy, Standing, Usage, Volume};
+use shoal_proto::object::{Node, OtherCopy, StandbyCopy, Standing, Usage, Volume, VolumeUser};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
@@ -81,28 +81,76 @@ pub(crate) fn has_place(store: &Store, volume: &Volume, node: NodeId) -> Result<
     Ok(())
 }
 
-/// Returns the newest time at which a reachable standby has all these volumes, and that node.
-pub fn newest_standby(
+/// The standby copy from which the tasks of a volume can go on.
+#[derive(Debug, Clone)]
+pub struct Promotion {
+    /// All volumes that go on from the copy.
+    pub group: Vec<Arc<Volume>>,
+    pub node: NodeId,
+    /// Later writes are lost.
+    pub at: Timestamp,
+    /// Whether the leader has not chosen the node. Its copy may be old or false, so only a user promotes it.
+    pub is_former: bool,
+}
+
+impl Promotion {
+    /// Fails with the reason unless the copy is one that the cluster keeps up to date.
+    pub(crate) fn if_current(self) -> Result<Self, String> {
+        match self.is_former {
+            true => Err("the only copy within reach is no longer updated".to_owned()),
+            false => Ok(self),
+        }
+    }
+}
+
+/// Returns the newest standby copy of a volume, on any node or on `only`. Fails with the reason if there is none to
+/// promote. The command, the failover and the list of problems all ask this function.
+pub fn promotion(
+    store: &Store,
+    volume: &Arc<Volume>,
+    only: Option<NodeId>,
+) -> Result<Promotion, String> {
+    let group = together(store, volume);
+    let mut reason = "no node has a whole standby copy".to_owned();
+    let standbys = volume
+        .spare_copies()
+        .filter(|one| only.is_none_or(|only| only == one.node) && !one.points.is_empty());
+    let usable = standbys.filter_map(|one| {
+        let at = common_point(store, &group, one).map_err(|why| reason = why);
+        Some((at.ok()?, one.node))
+    });
+
+    let is_chosen = |node: NodeId| volume.standbys.iter().any(|one| one.node == node);
+    let best = usable.max_by_key(|(at, node)| (is_chosen(*node), store.takes_tasks(*node), *at));
+    let (at, node) = best.ok_or(reason)?;
+    Ok(Promotion {
+        group,
+        node,
+        at,
+        is_former: !is_chosen(node),
+    })
+}
+
+/// Returns the newest time at which the node of a standby has all these volumes.
+fn common_point(
     store: &Store,
     group: &[Arc<Volume>],
-    only: Option<NodeId>,
-) -> Option<(Timestamp, NodeId)> {
-    let has = |volume: &Volume, node: NodeId, at: &Timestamp| {
-        let mut standbys = volume.standbys.iter();
-        standbys.any(|one| one.node == node && one.points.contains(at))
-            && has_place(store, volume, node).is_ok()
-    };
-    let is_reachable = |node| {
-        store
-            .node(node)
-            .is_some_and(|one| one.status.is_responsive())
-    };
-    let standbys = group.first()?.standbys.iter();
-    standbys
-        .filter(|one| only.is_none_or(|only| only == one.node) && is_reachable(one.node))
-        .flat_map(|one| one.points.iter().map(|at| (*at, one.node)))
-        .filter(|(at, node)| group.iter().all(|volume| has(volume, *node, at)))
-        .max_by_key(|(at, node)| (store.takes_tasks(*node), *at))
+    standby: &StandbyCopy,
+) -> Result<Timestamp, String> {
+    let node = store.node(standby.node);
+    let name = store.node_name(standby.node);
+    if !node.is_some_and(|node| node.status.is_responsive()) {
+        return Err(format!("the standby {name} is out of reach"));
+    }
+
+    let mut points = standby.points.clone();
+    for volume in group {
+        has_place(store, volume, standby.node)?;
+        let own = volume.spare_copies().find(|one| one.node == standby.node);
+        points.retain(|at| own.is_some_and(|own| own.points.contains(at)));
+    }
+    let lacking = || format!("{name} has no copy of all volumes of the tasks from one moment");
+    points.into_iter().max().ok_or_else(lacking)
 }
 
 pub(crate) fn promote(
@@ -114,16 +162,41 @@ pub(crate) fn promote(
 ) -> Result<Vec<Change>, Failure> {
     let unknown = || Failure::not_found(format!("volume {id} not found"));
     let volume = store.volume(id).ok_or_else(unknown)?;
-    let group = together(store, volume);
     // A newer copy loses fewer writes than the user has accepted.
-    match newest_standby(store, &group, Some(node)) {
-        Some((newest, _)) if newest >= at => switch(store, &group, node, newest, now),
+    match promotion(store, volume, Some(node)) {
+        Ok(found) if found.at >= at => switch(store, &found.group, node, found.at, None, now),
         _ => Err(Failure::conflict(format!(
             "{} has no such standby copy of the volume {} any more",
             store.node_name(node),
             volume.name
         ))),
     }
+}
+
+/// Promotes a standby copy without a user, who therefore has to hear of the lost writes. Fails with the reason.
+pub(crate) fn fail_over(
+    store: &Store,
+    volume: &Arc<Volume>,
+    now: Timestamp,
+) -> Result<Vec<Change>, String> {
+    let Promotion {
+        group, node, at, ..
+    } = promotion(store, volume, None)?.if_current()?;
+    switch(store, &group, node, at, Some(at), now).map_err(|failure| failure.message)
+}
+
+/// Returns the namesakes that the slots of a volume have left behind.
+pub(crate) fn left_for<'a>(
+    store: &'a Store,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a Arc<Volume>> {
+    let namesakes = store.volumes_named(&volume.name);
+    namesakes.filter(|other| other.users.iter().any(|user| has_left_for(user, volume)))
+}
+
+fn has_left_for(user: &VolumeUser, volume: &Volume) -> bool {
+    let usage = volume.usage(&user.service, user.slot);
+    user.usage == Usage::Left && usage.is_some_and(|usage| usage != Usage::Left)
 }
 
 pub(crate) fn restore(
@@ -153,16 +226,26 @@ pub(crate) fn restore(
             })),
         }
     }
-    changes.extend(switch(store, &known, node, at, now)?);
+    changes.extend(switch(store, &known, node, at, None, now)?);
+
+    // The user has chosen the data of these slots, which settles an empty start. Left data within reach may be newer.
+    for volume in &known {
+        for left in left_for(store, volume).filter(|left| !store.has_current_copy(left)) {
+            let mut settled = Volume::clone(left);
+            settled.users.retain(|user| !has_left_for(user, volume));
+            changes.push(Change::update(settled));
+        }
+    }
     Ok(changes)
 }
 
 /// Names the new copies, and then stops the tasks. Their successors wait until the node has opened these copies.
-pub(crate) fn switch(
+fn switch(
     store: &Store,
     volumes: &[Arc<Volume>],
     node: NodeId,
     at: Timestamp,
+    lost_since: Option<Timestamp>,
     now: Timestamp,
 ) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
@@ -181,6 +264,7 @@ pub(crate) fn switch(
         next.origin = Origin::Point { at };
         next.replaced_in = next.epoch;
         next.replaced_at = now;
+        next.lost_since = volume.lost_since.or(lost_since);
         next.copies.retain(|other| other.node != node);
         if next.standing != Standing::Chosen {
             next.standing = Standing::Ordinary;

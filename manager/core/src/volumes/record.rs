@@ -1,10 +1,10 @@
 //! Derives each node's order about a volume.
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{MovePhase, Standing, Volume, VolumeMove};
+use shoal_proto::object::{MovePhase, StandbyCopy, Standing, Volume, VolumeMove};
 use shoal_proto::volume::{Duty, Origin, Transfer, VolumeRecord};
 
-use super::wait::last_resort;
+use super::wait::{last_resort, may_be_lost};
 use crate::store::Store;
 
 pub(crate) fn records(store: &Store, node: NodeId) -> impl Iterator<Item = VolumeRecord> {
@@ -24,8 +24,10 @@ pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<Vol
         None if volume.node == node => duty_of_holder(store, volume),
         None if last_resort(store, volume).is_some_and(|copy| copy.node == node) => Duty::Keep,
         None => duty_of_other(volume, node).or_else(|| {
-            let mut standbys = volume.standbys.iter();
-            standbys.any(|one| one.node == node).then_some(Duty::Keep)
+            let is_here = |one: &StandbyCopy| one.node == node;
+            let is_kept = volume.standbys.iter().any(is_here)
+                || volume.former_standbys.iter().any(is_here) && may_be_lost(store, volume);
+            is_kept.then_some(Duty::Keep)
         })?,
     };
     Some(VolumeRecord {

@@ -9,10 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, Standing, Volume};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, StandbyCopy, Standing, Volume};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Origin, Outcome, VolumeReport};
 
+use crate::cluster::recovery;
 use crate::store::change::{Change, Expect, ObjectKey};
 use crate::store::{Store, handed_over};
 
@@ -26,6 +28,8 @@ const MAX_EPOCH: u64 = 1 << 48;
 /// A name is that of a folder.
 const LONGEST_NAME: usize = 255;
 const LONGEST_REASON: usize = 1_000;
+/// Stands for the node of a volume of which only a standby copy is known.
+const UNKNOWN_NODE: &str = "unknown";
 
 /// The report of a node, indexed.
 struct Disk<'a> {
@@ -87,6 +91,10 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
             None => changes.push(Change::create(volume)),
         }
     }
+
+    let orphans = report.copies.iter().filter_map(|copy| disk.orphan(copy));
+    let orphans = orphans.filter(|one| created.insert(one.id));
+    changes.extend(orphans.take(MAX_COPIES).map(Change::create));
     changes
 }
 
@@ -159,6 +167,34 @@ impl<'a> Disk<'a> {
                 CopyState::Closed => Standing::InDoubt,
                 _ => Standing::Ordinary,
             },
+            ..Volume::default()
+        })
+    }
+
+    /// Returns a volume without a node for a standby copy that a restored store has never heard of. It may be the only
+    /// copy, and would expire without a record.
+    fn orphan(&self, copy: &CopyReport) -> Option<Volume> {
+        let store = self.store;
+        let (Some(mark), CopyState::Standby { at }) = (copy.mark, copy.state) else {
+            return None;
+        };
+        // Replicas have namesakes, so each gets a node id of its own.
+        let node = NodeId::from_bits(mark.id.bits());
+        let is_unknown = store.volume(mark.id).is_none()
+            && store.node(node).is_none()
+            && store.volumes_involving(self.node).count() < MAX_VOLUMES;
+        let may_add = store.allows(Feature::SoundBackups) && recovery::precedes(store, at);
+        (may_add && is_unknown && is_valid(copy)).then(|| Volume {
+            id: mark.id,
+            name: copy.name.clone(),
+            node,
+            node_name: UNKNOWN_NODE.into(),
+            epoch: mark.epoch,
+            origin: Origin::Copy { epoch: mark.epoch },
+            former_standbys: vec![StandbyCopy {
+                node: self.node,
+                points: vec![at],
+            }],
             ..Volume::default()
         })
     }
@@ -307,9 +343,7 @@ impl<'a> Disk<'a> {
         let retired = self.retired_of(&volume).into_iter().chain(elsewhere);
         volume.retired = retired.max_by_key(|copy| copy.epoch);
         let points = self.points_of(&volume);
-        if let Some(standby) = volume.standbys.iter_mut().find(|one| one.node == self.node) {
-            standby.points = points;
-        }
+        self.note_points(&mut volume, points);
 
         let Some((_, epoch)) = self.copy_of(&volume) else {
             volume.copies.retain(|copy| copy.node != self.node);
@@ -346,6 +380,25 @@ impl<'a> Disk<'a> {
             volume.standing = Standing::InDoubt;
         }
         volume
+    }
+
+    /// The mark alone identifies a standby copy, so it is found after its machine has joined again.
+    fn note_points(&self, volume: &mut Volume, points: Vec<Timestamp>) {
+        let node = self.node;
+        if let Some(standby) = volume.standbys.iter_mut().find(|one| one.node == node) {
+            standby.points = points;
+            return;
+        }
+
+        let formers = &mut volume.former_standbys;
+        formers.retain(|one| one.node != node);
+        if !points.is_empty()
+            && formers.len() < MAX_COPIES
+            && self.store.allows(Feature::SoundBackups)
+        {
+            formers.push(StandbyCopy { node, points });
+            formers.sort_by_key(|one| one.node);
+        }
     }
 
     /// Returns whether the node takes the place of a volume's node. A manager that is restored on its own machine has a

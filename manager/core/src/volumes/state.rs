@@ -7,6 +7,7 @@ use shoal_proto::object::{Service, Standing, Usage, Volume};
 
 use super::Reason;
 use super::slots::is_surplus;
+use super::wait::restore_command;
 use crate::store::Store;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
     if volume.standing == Standing::InDoubt {
         return explained(State::Ambiguous, Reason::InDoubt);
     }
-    if let Some((fact, cure)) = explain_left(volume) {
+    if let Some((fact, cure)) = explain_left(store, volume) {
         return (State::LeftBehind, format!("{fact}: {cure}"));
     }
 
@@ -55,20 +56,40 @@ pub fn state(store: &Store, volume: &Volume) -> (State, String) {
 }
 
 /// Returns the fact and the cure if a slot has left the volume behind.
-pub(crate) fn explain_left(volume: &Volume) -> Option<(String, String)> {
+pub(crate) fn explain_left(store: &Store, volume: &Volume) -> Option<(String, String)> {
     let Volume {
         name, node_name, ..
     } = volume;
+    if is_displaced(store, volume) {
+        return Some((
+            format!(
+                "after a change of names, no service uses the data in the volume {name} on {node_name}"
+            ),
+            format!(
+                "return to the former names, or give the data up with `shoal volume forget {name} {node_name}`"
+            ),
+        ));
+    }
+
     let user = volume.users.iter().find(|user| user.usage == Usage::Left)?;
     let fact = format!(
         "{} has started without its data, which stayed in the volume {name} on {node_name}",
         user.service
     );
+    let backup = restore_command(store, volume);
+    let backup = backup.map_or(String::new(), |command| {
+        format!(" restore its last backup with `{command}`,")
+    });
     let cure = format!(
-        "return to the data with `shoal volume use {name} {node_name}`, \
+        "return to the data with `shoal volume use {name} {node_name}`,{backup} \
          or give it up with `shoal volume forget {name} {node_name}`"
     );
     Some((fact, cure))
+}
+
+/// Another service may still use a volume that one has replaced.
+pub(crate) fn is_displaced(store: &Store, volume: &Volume) -> bool {
+    volume.is_displaced && store.slots_of_volume(volume).next().is_none()
 }
 
 /// Number of namesakes up to which a list marks them as ambiguous. Each mark costs a look at all of them, and the
@@ -113,6 +134,7 @@ pub(crate) fn left_by<'a>(store: &'a Store, service: &Service) -> Vec<&'a Arc<Vo
             .users
             .iter()
             .any(|user| user.usage == Usage::Left && *user.service == *name)
+            || is_displaced(store, volume)
     };
     store.volumes_of_service(name).filter(is_left).collect()
 }

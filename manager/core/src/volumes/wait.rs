@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, Volume};
+use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, Usage, Volume};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
@@ -90,14 +90,22 @@ impl Reason {
         }
     }
 
+    /// Returns the reason that a user has to deal with first. No drain and no move matters while the node is lost.
+    pub(crate) fn deepest(&self, store: &Store, volume: &Volume) -> Self {
+        let needs_node = matches!(self, Self::NodeDrained | Self::Constraints | Self::Apart(_));
+        let absence = Self::of_absence(store, volume.node).filter(|_| needs_node);
+        absence.unwrap_or_else(|| self.clone())
+    }
+
     /// Returns the commands that end the wait for a volume.
     pub(super) fn cure(&self, store: &Store, volume: &Volume) -> String {
+        let reason = &self.deepest(store, volume);
         let Volume {
             name, node_name, ..
         } = volume;
         let newest = volume.copies.iter().max_by_key(|copy| copy.epoch);
         let other = newest.map(|copy| store.node_name(copy.node));
-        let first = match (self, other) {
+        let first = match (reason, other) {
             (Self::Ambiguous(_), _) => {
                 return format!("choose one with `shoal volume use {name} NODE`");
             }
@@ -120,7 +128,7 @@ impl Reason {
             };
             format!(", {removal}return to the older data on {node} with `shoal volume use {name} {node}`")
         });
-        let spare = match self {
+        let spare = match reason {
             Self::NodeRemoved | Self::NodeDown | Self::Missing => spare_copy(store, volume),
             _ => String::new(),
         };
@@ -134,21 +142,35 @@ impl Reason {
 fn spare_copy(store: &Store, volume: &Volume) -> String {
     let name = &volume.name;
     let mut cures = Vec::new();
-    if let Some(at) = volume.standbys.iter().flat_map(|one| &one.points).max() {
+    if let Some(at) = volume.spare_copies().flat_map(|one| &one.points).max() {
         let at = at.whole_seconds();
         cures.push(format!(
             ", go on from the standby copy of {at} with `shoal volume promote {name}`"
         ));
     }
-    if store
-        .slots_of_volume(volume)
-        .any(|(service, _)| service.spec.backup.target.is_some())
-    {
-        cures.push(format!(
-            ", go on from a backup with `shoal backup restore {name}`"
-        ));
-    }
+    cures.extend(
+        restore_command(store, volume)
+            .map(|command| format!(", go on from a backup with `{command}`")),
+    );
     cures.concat()
+}
+
+/// Returns the command that restores a volume with the others of its slot; `None` if its services have no target.
+pub(super) fn restore_command(store: &Store, volume: &Volume) -> Option<String> {
+    let user = volume.users.iter().find(|user| {
+        let service = store.service_by_name(&user.service);
+        user.usage != Usage::Unmounted
+            && service.is_some_and(|one| one.spec.backup.target.is_some())
+    })?;
+    let is_alike = |other: &&Arc<Volume>| {
+        other.node == volume.node && other.usage(&user.service, user.slot) == Some(user.usage)
+    };
+    let all = store
+        .volumes_of_slot(&user.service, user.slot)
+        .filter(is_alike);
+    let mut names = Vec::from_iter(all.map(|one| one.name.as_str()));
+    names.sort_unstable();
+    Some(format!("shoal backup restore {}", names.join(" ")))
 }
 
 /// Returns the reason why no task of a service may start before a restore.
@@ -168,9 +190,13 @@ pub(crate) fn awaited_restore(store: &Store, task: &Task) -> Option<String> {
 
 /// Returns the retired copy of a volume whose current copy may be lost.
 pub(super) fn last_resort(store: &Store, volume: &Volume) -> Option<OtherCopy> {
-    let retired = volume.retired?;
+    volume.retired.filter(|_| may_be_lost(store, volume))
+}
+
+/// Returns whether another copy may be the only one of data that no user has given up.
+pub(super) fn may_be_lost(store: &Store, volume: &Volume) -> bool {
     let is_lost = volume.is_missing || Reason::of_absence(store, volume.node).is_some();
-    (is_lost && volume.standing != Standing::Forgotten).then_some(retired)
+    is_lost && volume.standing != Standing::Forgotten
 }
 
 impl Wait<'_> {

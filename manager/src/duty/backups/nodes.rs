@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use shoal_manager_core::store::{Store, no_target};
+use shoal_proto::backup::check::Finding;
 use shoal_proto::backup::order::{
     BackupEvent, Event, Order, Outcome, Peer, Point, Repository, Ticket,
 };
 use shoal_proto::backup::{BackupRequest, Target};
 use shoal_proto::control::ControlRequest;
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::volume::NeededImage;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,6 +29,7 @@ pub struct Ended {
     pub result: Result<Outcome, Failure>,
     /// Time for which tasks were frozen.
     pub pause: Duration,
+    pub has_found_damage: bool,
     _listener: Option<AbortOnDropHandle<()>>,
 }
 
@@ -55,11 +58,16 @@ pub async fn follow(events: Result<Events, Failure>, reporter: &Reporter) -> End
                     total_bytes: progress.total_bytes,
                     ..BackupEvent::default()
                 }),
-                Event::End { result, pause } => {
+                Event::End {
+                    result,
+                    pause,
+                    has_found_damage,
+                } => {
                     let listener = tokio::spawn(events.for_each(async |_| ()));
                     return Ok(Ended {
                         result,
                         pause,
+                        has_found_damage,
                         _listener: Some(AbortOnDropHandle::new(listener)),
                     });
                 }
@@ -69,6 +77,7 @@ pub async fn follow(events: Result<Events, Failure>, reporter: &Reporter) -> End
     waiting.await.unwrap_or_else(|failure| Ended {
         result: Err(failure),
         pause: Duration::ZERO,
+        has_found_damage: false,
         _listener: None,
     })
 }
@@ -116,6 +125,66 @@ impl Nodes {
         write(&self.manager, ControlRequest::Backups(request)).await
     }
 
+    /// Stores a fact about a repository, if the cluster has the level and the node has named the repository.
+    pub(super) async fn note(&self, repository_id: &str, finding: Finding) -> Result<(), Failure> {
+        if repository_id.is_empty() || !self.manager.local().allows(Feature::SoundBackups) {
+            return Ok(());
+        }
+
+        let repository_id = repository_id.to_owned();
+        self.request(BackupRequest::Finding {
+            repository_id,
+            finding,
+        })
+        .await
+    }
+
+    /// Gives an order that reads a repository. If that is missing or has other keys, its backups are missing, too.
+    pub(super) async fn read(
+        &self,
+        target: &Target,
+        runner: NodeId,
+        order: fn(Repository) -> Order,
+        reporter: &Reporter,
+    ) -> Result<Outcome, Failure> {
+        let result = self
+            .order(runner, order(repository(target)), reporter)
+            .await
+            .result;
+        if let Err(failure) = &result
+            && matches!(
+                failure.kind,
+                ErrorKind::NotFound | ErrorKind::InvalidArgument
+            )
+        {
+            self.note(&target.repository_id, Finding::Lacking).await?;
+        }
+        result
+    }
+
+    /// Returns the id of a target's repository, and fails soon if that does not answer.
+    pub(super) async fn open(
+        &self,
+        name: &str,
+        target: &Target,
+        runner: NodeId,
+        reporter: &Reporter,
+    ) -> Result<String, Failure> {
+        let id = repository_id(self.read(target, runner, Order::Open, reporter).await?);
+        // Any worker may run restic, and another id would hide the damage of the repository.
+        let is_trusted = target.repository_id.is_empty() || runner == self.runner(target, None);
+        if id.is_empty() || id == target.repository_id || !is_trusted {
+            return Ok(target.repository_id.clone());
+        }
+
+        let finding = Finding::Opened {
+            target: name.to_owned(),
+            node_key: target.node_key.clone(),
+        };
+        self.note(&id, finding).await?;
+        Ok(id)
+    }
+
     /// Returns the node that runs restic: that of the target's folder, or else `wanted`.
     pub fn runner(&self, target: &Target, wanted: Option<NodeId>) -> NodeId {
         target
@@ -153,6 +222,12 @@ impl Nodes {
     }
 }
 
+/// Returns the answer to `Order::Open`; empty for a node of release 0.4, which names no id.
+pub fn repository_id(opened: Outcome) -> String {
+    let is_id = opened.id.len() == 64 && opened.id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_id { opened.id } else { String::new() }
+}
+
 pub fn target_in<'a>(store: &'a Store, name: &str) -> Result<&'a Target, Failure> {
     store.backup_target(name).ok_or_else(|| no_target(name))
 }
@@ -168,5 +243,6 @@ pub fn repository(target: &Target) -> Repository {
         },
         password: target.node_password.clone(),
         key: target.node_key.clone(),
+        options: target.options.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! One run for one subject: a backup, an update of the standby copies, or a prune.
+//! One run for one subject: a backup, an update of the standby copies, a prune or a check.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,19 +8,24 @@ use futures::future::join_all;
 use shoal_kit::entropy::Entropy;
 use shoal_manager_core::data::backups::{Data, Subject, retention};
 use shoal_manager_core::store::Store;
+use shoal_proto::backup::check::Extent;
 use shoal_proto::backup::order::{Item, Order, Source, WriteState};
-use shoal_proto::backup::{BackupRequest, Chore, RunNote};
+use shoal_proto::backup::{BackupRequest, Chore, Contents, RunNote};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Description, Mark};
 
 use super::tags::{output_name, snapshots, tags};
-use super::{Ended, Nodes, Reporter, repository, target_in};
+use super::{Ended, Nodes, Reporter, check, repository, target_in};
 use crate::backup::Passphrase;
 
 /// Name of the folder with the cluster's state in a snapshot.
 pub const STATE: &str = "cluster";
+
+/// Number of anonymous volumes that the record of a run names.
+const ANONYMOUS: usize = 16;
+const LONGEST_PATH: usize = 255;
 
 /// Returns a folder that is no volume. `key` tells it from its namesakes.
 pub fn pseudo_item(name: &str, key: &str) -> Item {
@@ -41,6 +46,8 @@ struct Run<'a> {
     reporter: Reporter,
     pause: Duration,
     has_point_failed: bool,
+    repository_id: String,
+    contents: Option<Contents>,
 }
 
 /// Carries a run out, notes its result in the store, and returns that result. Fails if the note is not stored.
@@ -57,11 +64,14 @@ pub async fn perform(
         reporter: reporter.about(subject.name()),
         pause: Duration::ZERO,
         has_point_failed: false,
+        repository_id: String::new(),
+        contents: None,
     };
-    let result = match subject.chore {
-        Chore::Backup => run.back_up().await,
-        Chore::Copy => run.copy().await,
-        Chore::Prune => run.prune().await,
+    let result = match (&subject.data, subject.chore) {
+        (Data::Packs(extent), _) => run.check(*extent).await,
+        (Data::Repository, _) => run.prune().await,
+        (_, Chore::Copy) => run.copy().await,
+        _ => run.back_up().await,
     };
     if let Err(failure) = &result {
         run.reporter.fail(failure);
@@ -74,6 +84,8 @@ pub async fn perform(
         target: subject.target.clone(),
         pause: run.pause,
         has_point_failed: run.has_point_failed,
+        repository_id: run.repository_id,
+        contents: run.contents,
         result: result.clone().map_err(|failure| failure.message),
     };
     nodes.request(BackupRequest::Note(Box::new(note))).await?;
@@ -133,7 +145,8 @@ impl Run<'_> {
                     });
                 }
                 let pause_limit = spec.pause_limit();
-                (Source::Volumes { pause_limit }, items)
+                let tasks = self.subject.tasks(self.store);
+                (Source::Volumes { pause_limit, tasks }, items)
             }
         })
     }
@@ -150,6 +163,15 @@ impl Run<'_> {
         let offer = self.nodes.order(node, order, &self.reporter).await;
         self.pause = offer.pause;
         self.has_point_failed = offer.result.is_err();
+        self.contents = offer.outcome().ok().map(|made| Contents {
+            anonymous: made
+                .anonymous
+                .iter()
+                .take(ANONYMOUS)
+                .map(|path| path.chars().take(LONGEST_PATH).collect())
+                .collect(),
+            ..self.subject.contents(self.store, &made.sizes, made.bytes)
+        });
         Ok(offer)
     }
 
@@ -159,23 +181,33 @@ impl Run<'_> {
         let source = subject.node().unwrap_or_else(|| nodes.manager.node_id());
         let runner = nodes.runner(target, Some(source));
         // A dead target must neither pause the task, nor hold the shadow that its standby copies need.
-        nodes
-            .order(runner, Order::Open(repository(target)), &self.reporter)
-            .await
-            .result?;
+        self.repository_id = nodes
+            .open(&subject.target, target, runner, &self.reporter)
+            .await?;
+
         let offer = self.make_point(source, vec![runner]).await?;
-        let point = offer.point()?;
-        if offer.outcome()?.bytes == 0
-            && subject.runs(self.store).is_some_and(|last| last.bytes > 0)
-        {
+        let mut point = offer.point()?.clone();
+        // An empty volume must not become the default of a restore, so its last backup stays the newest.
+        let emptied = Vec::from_iter(
+            self.contents
+                .iter()
+                .flat_map(|all| all.emptied.iter().cloned()),
+        );
+        point.items.retain(|item| !emptied.contains(&item.name));
+        if point.items.is_empty() {
             return Err(Failure::conflict(
                 "the volumes are empty, although their last backup had data: see `shoal backup ls`",
+            ));
+        }
+        for name in emptied {
+            self.reporter.tell(format!(
+                "leaving out the volume {name}, which has become empty"
             ));
         }
 
         let order = Order::Save {
             repository: repository(target),
-            point: nodes.point_for(point, source, runner),
+            point: nodes.point_for(&point, source, runner),
             host: subject.name(),
             tags: tags(
                 nodes,
@@ -242,12 +274,21 @@ impl Run<'_> {
         Ok((point.at, offer.outcome()?.bytes))
     }
 
+    /// A check that finds damage has done its work. The damage is a problem of its own.
+    async fn check(&self, extent: Extent) -> Result<(Timestamp, u64), Failure> {
+        let name = &self.subject.target;
+        if let Err(damage) = check(self.nodes, self.store, name, extent, &self.reporter).await? {
+            tracing::warn!(name, %damage, "a check has found a fault in a backup target");
+        }
+        Ok((self.nodes.manager.now(), 0))
+    }
+
     async fn prune(&mut self) -> Result<(Timestamp, u64), Failure> {
         let (nodes, name) = (self.nodes, &self.subject.target);
         let target = target_in(self.store, name)?;
         let begin = nodes.manager.now();
         let all = snapshots(nodes, target, &self.reporter).await?;
-        let expired = retention::expired(&nodes.manager.local(), name, &all);
+        let expired = retention::expired(&nodes.manager.local(), name, &all, begin);
         let expired = Vec::from_iter(expired.into_iter().map(|snapshot| snapshot.id.clone()));
 
         let message = format!(

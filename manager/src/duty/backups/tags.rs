@@ -6,10 +6,11 @@ use shoal_manager_core::store::Store;
 use shoal_proto::backup::Target;
 use shoal_proto::backup::order::{Item, Order, Saved};
 use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
-use super::{Nodes, Reporter, repository};
+use super::{Nodes, Reporter};
 
 pub(super) fn tags(
     nodes: &Nodes,
@@ -26,6 +27,10 @@ pub(super) fn tags(
         format!("cluster={cluster}"),
         format!("part={}", subject.part),
     ];
+    // Below this level, a later backup could come from a leader that writes no version.
+    if store.allows(Feature::SoundBackups) {
+        tags.push(format!("version={}", store.version()));
+    }
     tags.extend((!is_complete).then(|| "lacks=images".to_owned()));
     if let Some(service) = &subject.service {
         tags.push(format!("service={}", service.spec.name));
@@ -58,6 +63,7 @@ pub fn snapshot(saved: &Saved) -> Option<Snapshot> {
         id: saved.id.clone(),
         at: Timestamp::parse(&saved.time).ok()?,
         bytes: saved.summary.total_bytes_processed,
+        is_repaired: saved.tags.iter().any(|tag| tag == "repaired"),
         ..Snapshot::default()
     };
     for (key, value) in saved.tags.iter().filter_map(|tag| tag.split_once('=')) {
@@ -67,6 +73,7 @@ pub fn snapshot(saved: &Saved) -> Option<Snapshot> {
             "part" => value.clone_into(&mut snapshot.part),
             "stack" => value.clone_into(&mut snapshot.stack),
             "confined" => snapshot.is_confined = Some(value == "true"),
+            "version" => snapshot.version = value.parse().ok()?,
             "lacks" => snapshot.is_incomplete = true,
             "volume" => {
                 let (name, id) = value.split_once('=')?;
@@ -85,10 +92,7 @@ pub async fn snapshots(
     target: &Target,
     reporter: &Reporter,
 ) -> Result<Vec<Snapshot>, Failure> {
-    let order = Order::List(repository(target));
-    let listed = nodes
-        .order(nodes.runner(target, None), order, reporter)
-        .await
-        .result?;
+    let runner = nodes.runner(target, None);
+    let listed = nodes.read(target, runner, Order::List, reporter).await?;
     Ok(listed.snapshots.iter().filter_map(snapshot).collect())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use shoal_proto::backup::order::Saved;
 
 use super::Violation;
+use crate::volumes::Rows;
 
 /// A backup in the target, with the facts that no clock and no tag can falsify.
 #[derive(Debug)]
@@ -13,6 +14,8 @@ pub(crate) struct Backup {
     pub(crate) origin: String,
     /// Whether it has data, and lacks no part.
     pub(crate) is_good: bool,
+    /// Empty for the cluster's state, and after a repair has dropped the files.
+    pub(crate) rows: Rows,
     pub(crate) saved: Saved,
 }
 

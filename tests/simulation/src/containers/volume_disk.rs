@@ -72,7 +72,9 @@ impl SimulatedVolumes {
         let mut copies = volumes.copies.lock();
         let copy = copies.iter_mut().find(|copy| copy.report == *old);
         let copy = copy.ok_or_else(|| Failure::not_found("no such copy"))?;
-        if let (CopyState::Standby { at }, Some(mark)) = (old.state, mark) {
+        if let (CopyState::Standby { at } | CopyState::Restored { at }, Some(mark)) =
+            (old.state, mark)
+        {
             let in_use = |_| Failure::unavailable("the copy is still in use");
             drop(volumes.spares.try_lock().map_err(in_use)?);
             // The operator has accepted the loss of the later writes.

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use shoal_manager::duty::Events;
-use shoal_proto::backup::order::{Event, Item, Order, Outcome, Point, Saved, SavedSummary, Source};
+use shoal_proto::backup::order::{
+    Event, Item, Order, Outcome, Point, Restore, Saved, SavedSummary, Source,
+};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use tokio::time::sleep;
 
 use super::{SimulatedOutside, reach};
 use crate::checks::{Backup, check_prune};
 use crate::containers::volume_disk::WORK;
 use crate::host::Host;
-use crate::volumes::Spare;
+use crate::volumes::{Rows, Spare, is_guarded};
 
 /// Time for which a point freezes its task.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -25,6 +28,7 @@ struct Job {
     node: NodeId,
     host: Host,
     ticket: Option<u64>,
+    has_found_damage: bool,
 }
 
 impl Drop for Job {
@@ -40,20 +44,31 @@ pub(super) fn start(
     node: NodeId,
     order: Order,
 ) -> Result<Events, Failure> {
+    if let Order::Point { now, .. } = order {
+        outside.world.ledger().note_time(now);
+    }
+
     let mut job = Job {
         host: reach(&outside.world, &outside.host, node)?,
         outside,
         node,
         ticket: None,
+        has_found_damage: false,
     };
     let end = stream::once(async move {
         let result = job.perform(order).await;
         let pause = job.ticket.map_or(Duration::ZERO, |_| PAUSE);
+        let has_found_damage = job.has_found_damage;
         let held = stream::once(async move {
             let _offer = job;
             std::future::pending().await
         });
-        stream::iter([Ok(Event::End { result, pause })]).chain(held)
+        stream::iter([Ok(Event::End {
+            result,
+            pause,
+            has_found_damage,
+        })])
+        .chain(held)
     });
     Ok(end.flatten().boxed())
 }
@@ -69,10 +84,19 @@ impl Job {
         }
     }
 
+    /// Returns whether the node has a release that names repositories and the sizes of volumes.
+    fn tells_details(&self) -> bool {
+        let level = self.host.level();
+        level.is_some_and(|level| Feature::SoundBackups.is_in(level))
+    }
+
     async fn perform(&mut self, order: Order) -> Result<Outcome, Failure> {
         self.step().await?;
         let mut outcome = Outcome::default();
         match order {
+            Order::Open(_) if self.tells_details() => {
+                outcome.id = self.outside.world.outside().repository.id()
+            }
             Order::Open(_) => {}
             Order::Point {
                 source,
@@ -94,11 +118,33 @@ impl Job {
             } => outcome = self.save(&point, host, tags)?,
             Order::List(_) => {
                 let outside = self.outside.world.outside();
-                outcome.snapshots =
-                    Vec::from_iter(outside.backups.iter().map(|one| one.saved.clone()));
+                outcome.snapshots = Vec::from_iter(
+                    outside
+                        .repository
+                        .backups
+                        .iter()
+                        .map(|one| one.saved.clone()),
+                );
             }
             Order::Forget { snapshots, .. } => self.forget(&snapshots),
-            other => panic!("no duty gives the order {other:?}"),
+            Order::Check {
+                reads_data, part, ..
+            } => {
+                let part = part.map(|(number, _)| number);
+                let checked = self
+                    .outside
+                    .world
+                    .outside()
+                    .repository
+                    .check(reads_data, part);
+                self.has_found_damage = checked.is_err();
+                checked?;
+            }
+            Order::Repair {
+                is_dry_run: false, ..
+            } => outcome.snapshots = self.outside.world.outside().repository.repair(),
+            Order::Restore(restore) => self.restore(&restore).await?,
+            other => panic!("no run gives the order {other:?}"),
         }
         Ok(outcome)
     }
@@ -128,6 +174,9 @@ impl Job {
         }
 
         outcome.bytes = writes.iter().sum();
+        if self.tells_details() {
+            outcome.sizes.clone_from(&writes);
+        }
         self.outside.world.outside().offers.insert(ticket, writes);
         self.ticket = Some(ticket);
         Ok(outcome)
@@ -179,7 +228,10 @@ impl Job {
     }
 
     fn save(&self, point: &Point, origin: String, tags: Vec<String>) -> Result<Outcome, Failure> {
-        let bytes = self.fetch(point)?.iter().sum();
+        let writes = self.fetch(point)?;
+        let bytes = writes.iter().sum();
+        let names = point.items.iter().map(|item| item.name.clone());
+        let rows = Rows::from_iter(names.zip(writes).filter(|(name, _)| is_guarded(name)));
         let mut outside = self.outside.world.outside();
         let saved = Saved {
             id: format!("{:016x}", point.ticket),
@@ -195,17 +247,45 @@ impl Job {
             ..Outcome::default()
         };
         let is_good = bytes > 0 && !(origin == "cluster" && outside.lacks_images);
-        outside.backups.push(Backup {
+        outside.repository.backups.push(Backup {
             origin,
             is_good,
+            rows,
             saved,
         });
         Ok(outcome)
     }
 
+    /// All nodes reach the target, so the node that restores the copies also keeps them.
+    async fn restore(&mut self, order: &Restore) -> Result<(), Failure> {
+        let rows = self
+            .outside
+            .world
+            .outside()
+            .repository
+            .read(&order.snapshot);
+        self.has_found_damage = self
+            .outside
+            .world
+            .outside()
+            .repository
+            .damaged_part
+            .is_some();
+        let rows = rows?;
+        for (saved, item) in &order.items {
+            self.step().await?;
+            let writes = rows.get(saved).copied().unwrap_or(0);
+            self.host
+                .containers()
+                .volumes()
+                .set_restored(item, order.at, writes);
+        }
+        Ok(())
+    }
+
     fn forget(&self, ids: &[String]) {
         let world = &self.outside.world;
-        let backups = &mut world.outside().backups;
+        let backups = &mut world.outside().repository.backups;
         if let Err(violation) = check_prune(backups, ids) {
             world.fail(violation);
         }

@@ -43,8 +43,8 @@ impl Run {
         self.expect("do its duties", DONE_WITHIN, || self.has_done_duties())
             .await?;
 
-        let promotion = tokio::select! {
-            promotion = self.pass_days() => promotion?,
+        let recovery = tokio::select! {
+            recovery = self.pass_days() => recovery?,
             never = self.follow_problems() => never,
         };
         self.world.outside().lacks_images = false;
@@ -55,25 +55,30 @@ impl Run {
         // The checks cannot tell what a disaster makes of volumes without a service.
         let mut acknowledged = self.world.ledger().acknowledged.lock();
         acknowledged.retain(|name, _| !PROTECTED.contains(&name.as_str()));
-        Ok(format!("duties with {promotion}"))
+        Ok(format!("duties with {recovery}"))
     }
 
     /// The states of the new day lack their images. That is a lasting problem, and a trap for the prune.
-    async fn pass_days(&self) -> Result<&'static str, String> {
-        self.world.event("two days pass");
+    async fn pass_days(&self) -> Result<String, String> {
         self.world.outside().lacks_images = true;
-        self.world.outside().skipped = SKIPPED;
-        for host in self.world.hosts() {
-            host.clock().shift(SKIPPED.as_secs().cast_signed());
-        }
+        self.skip(SKIPPED);
         self.expect("prune and renew", DONE_WITHIN, || self.has_renewed())
             .await?;
 
-        let promotion = self.promote_standby().await?;
+        let recovery = self.recover_vault().await?;
         let is_told = || async { self.world.outside().messages.check_told() };
         self.expect("tell its problems", DONE_WITHIN, is_told)
             .await?;
-        Ok(promotion)
+        Ok(recovery)
+    }
+
+    pub(super) fn skip(&self, time: Duration) {
+        self.world
+            .event(format!("{} hours pass", time.as_secs() / 3600));
+        self.world.outside().skipped += time;
+        for host in self.world.hosts() {
+            host.clock().shift(time.as_secs().cast_signed());
+        }
     }
 
     async fn follow_problems<T>(&self) -> T {
@@ -105,6 +110,7 @@ impl Run {
         let outside = self.world.outside();
         for origin in [&format!("{VAULT}.1"), "cluster"] {
             if !outside
+                .repository
                 .backups
                 .iter()
                 .any(|one| one.origin == origin && one.is_good)

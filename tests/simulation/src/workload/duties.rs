@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use shoal_manager_core::store::Store;
 use shoal_proto::autoscale::{self, Autoscale, Bounds};
+use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{BackupRequest, BackupSpec, Hidden, Location, Retention, Target};
 use shoal_proto::control::ControlRequest;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Volume;
 use shoal_proto::receiver::{Form, ReceiverRequest};
 use shoal_proto::route::Route;
 use shoal_proto::spec::ServiceSpec;
@@ -41,7 +44,7 @@ pub(crate) fn create(store: &Store, target: autoscale::Target) -> Vec<ControlReq
     if store.backup_target(TARGET).is_none() {
         requests.push(ControlRequest::Backups(BackupRequest::PutTarget {
             name: TARGET.to_owned(),
-            target: Box::new(shelf()),
+            target: Box::new(shelf(store)),
         }));
     }
 
@@ -74,36 +77,44 @@ fn agree_to_terms(store: &Store) -> Option<ControlRequest> {
     Some(super::update_cluster(cluster, spec))
 }
 
-fn shelf() -> Target {
+fn shelf(store: &Store) -> Target {
     Target {
-        location: Location::Folder {
-            path: "/shelf".to_owned(),
-            node: None,
+        checks: match store.allows(Feature::SoundBackups) {
+            true => Checks::Data,
+            false => Checks::default(),
         },
-        restic: Arc::default(),
-        password: Hidden::default(),
-        former_passwords: Vec::new(),
-        node_password: Hidden::default(),
         node_key: Some("key".to_owned()),
         schedule: "* * * * *".to_owned(),
-        time_zone: None,
         keep: Retention {
             days: 1,
             weeks: 0,
             months: 0,
         },
-        has_state: true,
+        ..Target::at(Location::Folder {
+            path: "/shelf".to_owned(),
+            node: None,
+        })
+    }
+}
+
+/// Returns the volumes that the vault uses, without their namesakes.
+pub(crate) fn vault_volumes(store: &Store) -> Vec<Arc<Volume>> {
+    let named = PROTECTED.iter().flat_map(|name| store.volumes_named(name));
+    named.filter(|one| !one.users.is_empty()).cloned().collect()
+}
+
+pub(crate) fn protection() -> BackupSpec {
+    BackupSpec {
+        target: Some(TARGET.to_owned()),
+        copies: 1,
+        copy_period: Some(Duration::from_secs(15)),
+        ..BackupSpec::default()
     }
 }
 
 fn vault() -> ServiceSpec {
     ServiceSpec {
-        backup: BackupSpec {
-            target: Some(TARGET.to_owned()),
-            copies: 1,
-            copy_period: Some(Duration::from_secs(15)),
-            ..BackupSpec::default()
-        },
+        backup: protection(),
         ..databases::spec(VAULT, &PROTECTED)
     }
 }

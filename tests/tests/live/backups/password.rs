@@ -57,7 +57,7 @@ pub(super) fn replace_a_pem_header(lab: &Lab) -> anyhow::Result<()> {
     let junk = [
         "backup",
         "--time=2099-01-01 00:00:00",
-        &format!("--tag=junk,cluster={cluster}"),
+        &format!("--tag=junk,cluster={cluster},version=99999999"),
         "--stdin-filename=/data/cluster/swarm.backup",
         "--stdin-from-command",
         "echo",

@@ -4,16 +4,18 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use shoal_tests::backups::RESTIC;
-use shoal_tests::command::{Process, command, run};
+use shoal_tests::backups::{PASSWORD, RESTIC};
+use shoal_tests::command::{Process, command, run, run_with_input};
 use shoal_tests::lab::{Lab, binary};
+use shoal_tests::machines::{Machines, TESTED};
 use shoal_tests::postgres::Postgres;
-use shoal_tests::servers::backup_tool;
+use shoal_tests::servers::{backup_tool, restic};
 use shoal_tests::wait::until;
 
 use super::password::PEM;
 use super::refused;
-use crate::volumes::{contains, shoal, until_said};
+use crate::machines::nodes;
+use crate::volumes::{contains, shoal, until_inside, until_said};
 
 const SECRET: &str = "`Winter #2026;$x\\y";
 const EXAMPLE: &str = "s3:https://s3.example.com/shop";
@@ -41,16 +43,18 @@ fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
     Ok((server, format!("s3:http://{address}/shop")))
 }
 
-/// Returns the commands of the guide, without the word `shoal` and without comments.
-fn guide() -> anyhow::Result<Vec<String>> {
+/// Returns the commands in a block of the guide, without the word `shoal` and without comments.
+fn guide(block: usize) -> anyhow::Result<Vec<String>> {
     let page =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/docs/operate/volume-backups.md");
-    let page = fs::read_to_string(page)?;
+    let page = fs::read_to_string(page)?.replace("\\\n", "");
     let (_, section) = page
         .split_once("## Bring a whole site back")
         .context("no guide")?;
-    let block = section.split("```").nth(1).context("no commands")?;
-    let commands = block
+    let commands = section
+        .split("```")
+        .nth(2 * block + 1)
+        .context("no commands")?
         .lines()
         .filter_map(|line| line.split(" #").next()?.strip_prefix("shoal "));
     Ok(commands.map(str::to_owned).collect())
@@ -162,7 +166,7 @@ fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
     let (server, location) = serve_s3(&lab, &buckets)?;
     lab.prepare_backups()?;
     let saved = files_of(&buckets)?;
-    let [restore, join, volumes, confirm] = <[String; 4]>::try_from(guide()?)
+    let [restore, join, volumes, confirm] = <[String; 4]>::try_from(guide(1)?)
         .ok()
         .context("not four commands")?;
     let restore = restore
@@ -212,4 +216,102 @@ fn a_site_comes_back_on_fresh_machines() -> anyhow::Result<()> {
     contains(&shoal(&lab, "backup run db")?, &["db.1: saved"])?;
     drop(server);
     lab.down()
+}
+
+/// Saves a site whose database needs a label of `m2`, and removes its machines.
+fn lose_site(name: &str, buckets: &Path, keys: &str) -> anyhow::Result<()> {
+    let lab = Lab::up(name, 2, 0)?;
+    let (server, location) = serve_s3(&lab, buckets)?;
+    let flags = lab.prepare_backups()?;
+    let add = format!("backup target add {flags} --password-saved --keys-file {keys}");
+    shoal(&lab, &format!("{add} offsite {location}"))?;
+
+    lab.load_image(&["m1", "m2"])?;
+    shoal(&lab, "node update --label-add edge=yes m1")?;
+    let labels = "--label-add disk=fast --label-add shoal.login=root@lost";
+    shoal(&lab, &format!("node update {labels} m2"))?;
+    let flags =
+        "-l shoal.backup=offsite --constraint node.labels.disk==fast --mount src=rows,dst=/data";
+    lab.service("m1", "db", flags, &["sleep", "600"])?;
+    until_inside(&lab, "db", "echo book >orders; cat orders", "book")?;
+    contains(
+        &shoal(&lab, "backup run")?,
+        &["db.1: saved", "cluster: saved"],
+    )?;
+
+    drop(server);
+    lab.down()
+}
+
+fn the_node_of_a_folder_is_kept(machines: &Machines, password_file: &str) -> anyhow::Result<()> {
+    let flags = format!("--image {RESTIC} --password-file {password_file} --password-saved");
+    machines.ok(&format!(
+        "backup target add {flags} --node m3 shelf /var/shelf"
+    ))?;
+    let refusal = machines.shoal("machine rm m3")?.refused()?;
+    contains(&refusal, &["in the target shelf", "--abandon-data"])?;
+
+    // A manager cannot be removed, so the warning precedes the request.
+    let warning = machines.shoal("node rm m3")?.refused()?;
+    contains(&warning, &["m3 has the folder of the backup target shelf"])
+}
+
+#[test]
+fn a_site_comes_back_from_a_laptop() -> anyhow::Result<()> {
+    const NAME: &str = "backup-laptop";
+
+    let safe = tempfile::tempdir()?;
+    let buckets = safe.path().join("buckets");
+    fs::create_dir(&buckets)?;
+    let keys = safe.path().join("s3.env").display().to_string();
+    let lines = format!("AWS_ACCESS_KEY_ID=shop\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n");
+    fs::write(&keys, lines)?;
+    let password_file = safe.path().join("backup.key").display().to_string();
+    fs::write(&password_file, PASSWORD)?;
+    lose_site(NAME, &buckets, &keys)?;
+
+    let machines = Machines::up(NAME, 3)?;
+    let (server, location) = serve_s3(&machines.lab, &buckets)?;
+    let release = machines.release_around("good", "", TESTED)?;
+    let [add, volumes, confirm] = <[String; 3]>::try_from(guide(0)?)
+        .ok()
+        .context("not three commands")?;
+    let add = format!("{add} --release {release} --image {RESTIC}")
+        .replace(EXAMPLE, &location)
+        .replace("backup.key", &password_file)
+        .replace("s3.env", &keys)
+        .replace("root@192.0.2.", "m");
+
+    // The laptop's current context leads to the lost site.
+    machines.ok("context create shoal --docker host=unix:///nowhere/shoal.sock")?;
+    machines.ok("context use shoal")?;
+
+    // No registry has restic, so the first run ends after the installation.
+    contains(&machines.shoal(&add)?.refused()?, &["which --image names"])?;
+    let import = format!("-H ssh://m1/run/shoal/shoal.sock import - {RESTIC}");
+    run_with_input(machines.shoal_command(&import), &restic()?)?.ok()?;
+    let concluded = ["3 managers and 0 workers", "backup restore --all"];
+    let told = machines.ok(&add)?;
+    contains(&told, &concluded)?;
+    contains(&told, &["1 volumes wait"])?;
+    contains(&machines.ok(&add)?, &concluded)?;
+
+    contains(&machines.ok(&volumes)?, &["rows: restored on m2"])?;
+    until(90, "the database has its rows", || {
+        contains(&machines.ok("service exec db cat /data/orders")?, &["book"])
+    })?;
+    assert_eq!(
+        nodes(&machines)?,
+        "m1:Ready:Reachable m2:Ready:Reachable m3:Ready:Reachable"
+    );
+    assert_eq!(
+        machines.ok("node inspect -f {{.Spec.Labels}} m1 m2")?,
+        "map[edge:yes shoal.login:m1]\nmap[disk:fast shoal.login:m2]"
+    );
+
+    machines.ok(&confirm)?;
+    contains(&machines.shoal(&add)?.refused()?, &["replaces none"])?;
+    the_node_of_a_folder_is_kept(&machines, &password_file)?;
+    drop(server);
+    machines.down()
 }

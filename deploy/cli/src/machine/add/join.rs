@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use serde_json::json;
-use shoal_api_types::{InitBody, JoinBody, Labels, LimitedToken, Node, TokenSpec};
-use shoal_provision::add::{Action, Role};
+use shoal_api_types::{InitBody, JoinBody, Labels, LimitedToken, Node, NodeSpec, TokenSpec};
+use shoal_provision::add::{self, Action, Role};
 use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of};
 use tokio::sync::Mutex;
 
@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::machine::daemon::{Membership, eventually};
 use crate::machine::selection::TOKENS;
 use crate::node;
+use crate::swarm::site::Site;
 
 const TOKEN_LIFE_NS: i64 = 10 * 60 * 1_000_000_000;
 const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -108,6 +109,28 @@ impl<'a> Joiner<'a> {
         }
     }
 
+    /// Founds the cluster with the state of a lost site.
+    pub(super) async fn restore(&self, machine: &Candidate<'_>, site: &Site) -> anyhow::Result<()> {
+        // The daemon would refuse to choose among several addresses only after the download, so it gets the guess at
+        // once. An address of IPv6 is no guess, because the daemon prefers IPv4.
+        let arrival = machine.shell.master.address;
+        let guess = arrival.filter(|address| address.is_ipv4() && !address.is_loopback());
+        let advertise_addr = match (self.addresses.advertise_addr.as_str(), guess) {
+            ("", Some(address)) => address.to_string(),
+            (given, _) => given.to_owned(),
+        };
+
+        machine.row.say("restoring the cluster");
+        let restored = site.restore(self.cluster, |request| {
+            request
+                .query("advertiseAddr", &advertise_addr)
+                .query("listenAddr", self.addresses.listen())
+        });
+        let restored = restored.await;
+        machine.row.continue_below();
+        restored
+    }
+
     /// Returns whether another program listens at the managers' port. The daemon's error has no code for this.
     async fn is_port_taken(&self, machine: &Candidate<'_>) -> bool {
         let own = [
@@ -166,7 +189,12 @@ impl<'a> Joiner<'a> {
             Ok(Node::clone(&node))
         };
         let node = eventually(READY_LIMIT, "the node is not ready", is_in).await?;
-        node::change(self.cluster, &id, |spec| spec.labels.extend(labels.clone())).await?;
+        let nodes = self.cluster.nodes().await?;
+        let label = |spec: &mut NodeSpec| {
+            add::inherit_labels(&mut spec.labels, name_of(&node), action, &nodes);
+            spec.labels.extend(labels.clone());
+        };
+        node::change(self.cluster, &id, label).await?;
         Ok(node)
     }
 

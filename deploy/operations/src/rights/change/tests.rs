@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_manager_core::store::change::Change;
-use shoal_proto::backup::{Hidden, Location, Retention, Target};
+use shoal_proto::backup::{Location, Retention, Target};
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
 use shoal_proto::object::{Cluster, Network, Service, UserSpec};
 use shoal_proto::rollout::FormerSpec;
@@ -645,19 +645,14 @@ fn store_at_level(level: u32, present: &str, floor: &str) -> Store {
     cluster.retention_floors.extend(floor);
     for (name, keep) in [("half", "7d,4w,6m"), ("brief", "2d")] {
         let target = Target {
-            location: Location::Folder {
-                path: name.into(),
-                node: None,
-            },
-            restic: Arc::default(),
-            password: Hidden::default(),
-            node_password: Hidden::default(),
             node_key: Some("key".into()),
-            former_passwords: Vec::new(),
             schedule: "@daily".into(),
-            time_zone: None,
             keep: Retention::parse(keep).unwrap(),
             has_state: false,
+            ..Target::at(Location::Folder {
+                path: name.into(),
+                node: None,
+            })
         };
         cluster.backup_targets.insert(name.into(), target);
     }

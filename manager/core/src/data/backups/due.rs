@@ -19,6 +19,9 @@ const DOUBLINGS: u32 = 7;
 const BACKUP_GRACE: Duration = Duration::from_hours(3);
 const COPY_GRACE: Duration = Duration::from_mins(5);
 const PRUNE_PERIOD: Duration = Duration::from_hours(24);
+const CHECK_PERIOD: Duration = Duration::from_hours(7 * 24);
+/// Reading can cost money, so a failed check pauses so many times as long as a failed backup.
+const CHECK_PATIENCE: u32 = 20;
 /// Managers' clocks may differ by so much. A time further ahead must not hold up the runs.
 const CLOCK_ERROR: Duration = Duration::from_mins(15);
 /// A rest after the longest pause is shorter.
@@ -43,9 +46,18 @@ pub(crate) fn wanted(store: &Store, now: Timestamp) -> Vec<Subject> {
 /// Returns the time of the next run; `None` if none is planned.
 pub fn next_run(store: &Store, subject: &Subject, now: Timestamp) -> Option<Timestamp> {
     let runs = subject.runs(store)?;
+    let target = store.backup_target(&subject.target);
+    // A prune could remove the last whole copy of the damaged data.
+    if subject.chore == Chore::Prune && target.is_some_and(|one| store.damage(one).is_some()) {
+        return None;
+    }
+
     let begin = match &runs.failure {
         Some(failure) => {
-            let pause = PAUSE * (1 << failure.count.saturating_sub(1).min(DOUBLINGS));
+            let mut pause = PAUSE * (1 << failure.count.saturating_sub(1).min(DOUBLINGS));
+            if subject.chore == Chore::Check {
+                pause *= CHECK_PATIENCE;
+            }
             // A standby that is away must not slow the others down.
             let keeps_pace = subject.chore == Chore::Copy && !failure.is_of_point;
             let longest = if keeps_pace {
@@ -77,7 +89,7 @@ pub(super) fn is_late(store: &Store, subject: &Subject, runs: &Runs, now: Timest
     let end = match subject.chore {
         Chore::Backup => scheduled_at(store, subject, runs, now).map(|at| at.after(BACKUP_GRACE)),
         Chore::Copy => Some(last(runs, now).after(2 * subject.spec().copy_every() + COPY_GRACE)),
-        Chore::Prune => None,
+        Chore::Prune | Chore::Check => None,
     };
     !store.is_unconfirmed() && end.is_some_and(|end| end < now)
 }
@@ -134,6 +146,17 @@ fn wanted_at(store: &Store, subject: &Subject, runs: &Runs, now: Timestamp) -> O
             (!standbys.is_empty()).then(|| last(runs, now).after(wait))
         }
         (Chore::Prune, _) => is_behind().then(|| last(runs, now).after(PRUNE_PERIOD)),
+        (Chore::Check, _) => Some(last(runs, now).after(CHECK_PERIOD)),
+        // The default of a restore must not stay the data that a user has replaced.
+        (Chore::Backup, _)
+            if runs.is_missing
+                || subject
+                    .volumes()
+                    .iter()
+                    .any(|one| runs.contents.is_replaced(one)) =>
+        {
+            Some(now)
+        }
         // A restore of the site needs a state that knows the services whose volumes are saved.
         (Chore::Backup, Data::State) if is_behind() => Some(now),
         (Chore::Backup, _) => scheduled_at(store, subject, runs, now),

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_proto::backup::{FailedRuns, Protection, RunNote, Runs};
+use shoal_proto::backup::{Chore, Cover, FailedRuns, Protection, RunNote, Runs};
 use shoal_proto::time::Timestamp;
 
 use super::Subject;
 use super::due::is_late;
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
+use crate::store::newer::Restrict;
 
 /// A task rests so many times as long as it was frozen. So scheduled pauses take at most 2 % of its time.
 const REST: u32 = 49;
@@ -17,7 +18,8 @@ const REST: u32 = 49;
 const LIFETIME: Duration = Duration::from_hours(30 * 24);
 const LONGEST_REASON: usize = 1_000;
 
-fn change(store: &Store, record: Protection) -> Option<Change> {
+pub(super) fn change(store: &Store, mut record: Protection) -> Option<Change> {
+    record.restrict(store.level());
     match store.protection(&record.service) {
         Some(old) if **old == record => None,
         Some(_) => Some(Change::update(record)),
@@ -25,30 +27,60 @@ fn change(store: &Store, record: Protection) -> Option<Change> {
     }
 }
 
-fn emptied(store: &Store, service: &str) -> Protection {
-    let stored = store.protection(service);
-    Protection {
-        meta: stored.map(|old| old.meta).unwrap_or_default(),
+/// Returns the record of a service, or a new one.
+pub(super) fn of(store: &Store, service: &str) -> Protection {
+    let new = || Protection {
         service: service.to_owned(),
-        parts: BTreeMap::new(),
+        ..Protection::default()
+    };
+    store
+        .protection(service)
+        .map_or_else(new, |old| Protection::clone(old))
+}
+
+/// Returns a text of a node as one line of a limited length.
+pub(super) fn shortened(text: &str) -> String {
+    let printable = text
+        .chars()
+        .map(|one| if one.is_control() { ' ' } else { one });
+    printable.take(LONGEST_REASON).collect()
+}
+
+/// Returns the runs of a subject that has none in its present repository.
+fn begun(former: Option<&Runs>, target: &str, now: Timestamp) -> Runs {
+    Runs {
+        target: target.to_owned(),
+        since: now,
+        is_missing: former.is_some_and(|runs| runs.is_missing || runs.succeeded_at.is_some()),
+        contents: former.map(|runs| runs.contents.clone()).unwrap_or_default(),
+        ..Runs::default()
     }
 }
 
 /// Gives each subject a record, notes which are late, and drops the records of former subjects.
 pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec<Change> {
+    let blank = |service: &str| Protection {
+        parts: BTreeMap::new(),
+        ..of(store, service)
+    };
     let mut wanted = BTreeMap::new();
+    // A removed target may be added again, and is still damaged then.
+    if store
+        .protection("")
+        .is_some_and(|record| !record.inspections.is_empty())
+    {
+        wanted.insert("", blank(""));
+    }
     for subject in subjects {
         let service = subject.service_name();
-        let mut runs = subject.runs(store).cloned().unwrap_or_else(|| Runs {
-            target: subject.target.clone(),
-            since: now,
-            ..Runs::default()
-        });
+        let former = store.runs(service, &subject.part, subject.chore);
+        let former = former.filter(|_| subject.chore == Chore::Backup);
+        let runs = subject.runs(store).cloned();
+        let mut runs = runs.unwrap_or_else(|| begun(former, &subject.target, now));
+        runs.target.clone_from(&subject.target);
         runs.is_late = is_late(store, subject, &runs, now);
 
-        let record = wanted
-            .entry(service)
-            .or_insert_with(|| emptied(store, service));
+        let record = wanted.entry(service).or_insert_with(|| blank(service));
         let part = record.parts.entry(subject.part.clone()).or_default();
         part.runs.insert(subject.chore, runs);
         let stored = store
@@ -59,7 +91,7 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
 
     let is_over = |record: &Protection| match store.service_by_name(&record.service) {
         // A service that is deployed again has no subjects until its tasks have started.
-        Some(service) => service.spec.backup.target.is_none() && service.spec.backup.copies == 0,
+        Some(service) => service.spec.backup.cover() == Cover::default(),
         None => record.service.is_empty() || now.since(record.meta.updated_at) > LIFETIME,
     };
     let over = store
@@ -76,11 +108,7 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
 }
 
 pub(crate) fn note(store: &Store, note: &RunNote, now: Timestamp) -> Option<Change> {
-    let stored = store.protection(&note.service);
-    let mut record = stored.map_or_else(
-        || emptied(store, &note.service),
-        |old| Protection::clone(old),
-    );
+    let mut record = of(store, &note.service);
     let part = record.parts.entry(note.part.clone()).or_default();
     if !note.pause.is_zero() {
         part.rests_until = now.after(note.pause * REST);
@@ -88,27 +116,31 @@ pub(crate) fn note(store: &Store, note: &RunNote, now: Timestamp) -> Option<Chan
 
     let runs = part.runs.entry(note.chore).or_default();
     if runs.since.is_zero() || runs.target != note.target {
-        *runs = Runs {
-            target: note.target.clone(),
-            since: now,
-            ..Runs::default()
-        };
+        let former = Some(&*runs).filter(|_| note.chore == Chore::Backup);
+        *runs = begun(former, &note.target, now);
     }
+    // A failed run leaves the last good backup as it is, but may have found volumes empty.
+    if let Some(contents) = &note.contents {
+        let epochs = std::mem::replace(&mut runs.contents, contents.clone()).epochs;
+        if note.result.is_err() {
+            runs.contents.epochs = epochs;
+        }
+    }
+
     match &note.result {
         Ok((at, bytes)) => {
+            runs.repository_id.clone_from(&note.repository_id);
+            runs.is_missing = false;
             runs.succeeded_at = Some(*at);
             runs.bytes = *bytes;
             runs.failure = None;
             runs.is_late = false;
         }
         Err(reason) => {
-            let printable = reason
-                .chars()
-                .map(|one| if one.is_control() { ' ' } else { one });
             runs.failure = Some(FailedRuns {
                 at: now,
                 is_of_point: note.has_point_failed,
-                reason: printable.take(LONGEST_REASON).collect(),
+                reason: shortened(reason),
                 count: runs
                     .failure
                     .as_ref()

@@ -4,48 +4,90 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, Volume};
+use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::object::{Node, Volume, VolumeUser};
 use shoal_proto::time::Timestamp;
 
 use super::retention::Snapshot;
 use crate::store::Store;
-use crate::volumes::points::{has_place, suits, together};
+use crate::volumes::points::{has_place, left_for, suits, together};
 
-/// Returns the newest backup up to `until` that has all these volumes. A volume that the cluster does not know has the
-/// default id.
+/// Returns the default backup for a restore of these volumes: the last one that was made, or the last one of the data
+/// that their slots have left behind. A volume that the cluster does not know has the default id.
 pub fn newest<'a>(
     store: &Store,
     all: impl Iterator<Item = &'a Snapshot>,
     volumes: &[Arc<Volume>],
-    until: Option<Timestamp>,
+    now: Timestamp,
 ) -> Option<&'a Snapshot> {
-    // The backups of a namesake hold the data of another replica.
-    let has = |snapshot: &Snapshot, volume: &Volume| {
-        let is_known = store.volume(volume.id).is_some();
-        let saved = snapshot.volumes.get(&volume.name);
-        saved.is_some_and(|id| *id == volume.id || !is_known || store.volume(*id).is_none())
-    };
     let cluster = store.cluster()?.id.to_string();
+    let lost = volumes.iter().flat_map(|volume| left_for(store, volume));
+    let lost = BTreeSet::from_iter(lost.map(|volume| volume.id));
+
+    // The backups of a namesake with users hold the data of another replica.
+    let has = |snapshot: &Snapshot, volume: &Volume| {
+        let is_free = |id: VolumeId| store.volume(id).is_none_or(|other| other.users.is_empty());
+        snapshot.volumes.get(&volume.name).is_some_and(|id| {
+            *id == volume.id
+                || store.volume(volume.id).is_none()
+                || lost.contains(id)
+                || is_free(*id)
+        })
+    };
     let is_of_slot = |snapshot: &Snapshot| {
         let mut users = volumes.iter().flat_map(|volume| &volume.users);
-        users.any(|user| {
-            *user.service == *snapshot.service && user.slot.to_string() == snapshot.part
-        }) || volumes
-            .iter()
-            .any(|volume| snapshot.volumes.get(&volume.name) == Some(&volume.id))
+        users.any(|user| is_of(snapshot, user))
+            || volumes
+                .iter()
+                .any(|volume| snapshot.volumes.get(&volume.name) == Some(&volume.id))
     };
 
-    all.filter(|one| until.is_none_or(|until| one.at <= until))
-        .filter(|one| volumes.iter().all(|volume| has(one, volume)))
+    all.filter(|one| !one.is_repaired && volumes.iter().all(|volume| has(one, volume)))
         .max_by_key(|one| {
-            (
-                one.cluster == cluster,
-                one.bytes > 0,
-                is_of_slot(one),
-                one.at,
-            )
+            let is_own = one.cluster == cluster;
+            let is_lost = one.volumes.values().any(|id| lost.contains(id));
+            // The versions of other clusters do not compare.
+            let order = (is_own.then(|| one.rank(now)), one.at <= now, one.at);
+            (is_own, one.bytes > 0, is_lost, is_of_slot(one), order)
         })
+}
+
+/// Returns the volume that gets the data of a backup of `volume`. If no slot uses that any more, it is the namesake
+/// that the slot of the backup has now.
+pub fn present<'a>(
+    store: &'a Store,
+    volume: &'a Arc<Volume>,
+    backup: &Snapshot,
+) -> &'a Arc<Volume> {
+    let is_heir = |other: &&Arc<Volume>| {
+        let mut slots = store.slots_of_volume(other);
+        slots.any(|(_, user)| is_of(backup, user))
+    };
+    let is_unused = store.slots_of_volume(volume).next().is_none();
+    let heir = store.volumes_named(&volume.name).find(is_heir);
+    heir.filter(|_| is_unused).unwrap_or(volume)
+}
+
+fn is_of(backup: &Snapshot, user: &VolumeUser) -> bool {
+    *user.service == *backup.service && user.slot.to_string() == backup.part
+}
+
+/// Returns whether a later backup of the same slot has some of the volumes of `backup` under these names. It has left
+/// out the others, which had become empty.
+pub fn has_newer_part<'a>(
+    mut all: impl Iterator<Item = &'a Snapshot>,
+    backup: &Snapshot,
+    volumes: &[Arc<Volume>],
+) -> bool {
+    let slot = |one: &Snapshot| (one.cluster.clone(), one.service.clone(), one.part.clone());
+    all.any(|later| {
+        let has = |one: &Arc<Volume>| later.volumes.get(&one.name) == backup.volumes.get(&one.name);
+        let is_later = later.version > backup.version && !later.is_repaired;
+        is_later
+            && slot(later) == slot(backup)
+            && volumes.iter().any(has)
+            && !volumes.iter().all(has)
+    })
 }
 
 /// Returns the node for restored volumes: their own, that of their tasks' other volumes, one with the name of their

@@ -24,6 +24,8 @@ const RECENT: Duration = Duration::from_hours(24);
 pub struct Snapshot {
     pub id: String,
     pub at: Timestamp,
+    /// Version of the cluster's store at the start of the run; 0 in the backups of lower levels.
+    pub version: u64,
     pub cluster: String,
     /// Empty for the cluster's state.
     pub service: String,
@@ -34,16 +36,36 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether a state lacks some of its images.
     pub is_incomplete: bool,
+    /// Whether a repair has cut lost parts out.
+    pub is_repaired: bool,
     /// For the output of a command: whether the deployers of the stack could enter its task. `None` for volumes, and
     /// in the backups of release 0.4.
     pub is_confined: Option<bool>,
 }
 
+impl Snapshot {
+    /// Orders the backups of one cluster as they were made. Only those of release 0.4 depend on a clock, and a date in
+    /// the future proves that clock wrong.
+    pub fn rank(&self, now: Timestamp) -> impl Ord + use<> {
+        (self.version, self.at <= now, self.at)
+    }
+}
+
 /// Returns the backups to remove. Those of other clusters stay, and so do those of services that have ceased to use the target.
-pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Snapshot> {
+pub fn expired<'a>(
+    store: &Store,
+    name: &str,
+    all: &'a [Snapshot],
+    now: Timestamp,
+) -> Vec<&'a Snapshot> {
     let (Some(cluster), Some(target)) = (store.cluster(), store.backup_target(name)) else {
         return Vec::new();
     };
+    // The damage may have been found since the prune began.
+    if store.damage(target).is_some() {
+        return Vec::new();
+    }
+
     let retention_of = |service: &str| {
         if service.is_empty() {
             return Some(target.keep);
@@ -57,12 +79,14 @@ pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Sn
 
     let own = cluster.id.to_string();
     let mut series = BTreeMap::<_, Vec<_>>::new();
-    for one in all.iter().filter(|one| one.cluster == own) {
+    // A date in the future would take the periods of real backups, so such a backup stays and counts for none.
+    for one in all.iter().filter(|one| one.cluster == own && one.at <= now) {
         series
             .entry((
                 &one.service,
                 &one.volumes,
                 one.bytes == 0 || one.is_incomplete && !Flaw::IncompleteDisplaces.is_planted(),
+                one.is_repaired,
             ))
             .or_default()
             .push(one);
@@ -78,11 +102,13 @@ pub fn expired<'a>(store: &Store, name: &str, all: &'a [Snapshot]) -> Vec<&'a Sn
 fn thin(mut series: Vec<&Snapshot>, keep: Retention) -> Vec<&Snapshot> {
     series.sort_by_key(|one| Reverse(one.at));
     let newest = series[0].at;
+    // A clock may have been behind during the last run.
+    let last = series.iter().map(|one| (one.version, one.at)).max();
     let mut periods =
         [keep.days, keep.weeks, keep.months].map(|count| (usize::from(count), BTreeSet::new()));
 
     series.retain(|one| {
-        let mut is_kept = newest.since(one.at) < RECENT;
+        let mut is_kept = newest.since(one.at) < RECENT || Some((one.version, one.at)) == last;
         for ((count, seen), period) in periods.iter_mut().zip(periods_of(one.at)) {
             is_kept |= seen.len() < *count && seen.insert(period);
         }

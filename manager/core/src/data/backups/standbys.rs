@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::backup::Chore;
-use shoal_proto::id::NodeId;
+use shoal_proto::id::{NodeId, VolumeId};
 use shoal_proto::object::{Node, StandbyCopy, Volume};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
@@ -13,13 +13,17 @@ use shoal_proto::time::Timestamp;
 use super::Subject;
 use crate::scheduler::spread_value;
 use crate::store::Store;
-use crate::store::change::Change;
 use crate::volumes::points::suits;
 
 /// A standby that is away for so long is replaced. A reboot takes less.
 const PATIENCE: Duration = Duration::from_mins(10);
 
-pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec<Change> {
+/// Returns the standby nodes that each volume should have.
+pub(super) fn wanted(
+    store: &Store,
+    subjects: &[Subject],
+    now: Timestamp,
+) -> BTreeMap<VolumeId, Vec<NodeId>> {
     let mut wanted = BTreeMap::new();
     let mut loads = BTreeMap::new();
     for subject in subjects.iter().filter(|one| one.chore == Chore::Copy) {
@@ -32,34 +36,39 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
         );
     }
 
-    let mut changes = Vec::new();
-    for volume in store.volumes() {
-        let nodes = wanted.get(&volume.id).map_or(&[][..], Vec::as_slice);
-        let is_settled = volume.standbys.iter().map(|one| &one.node).eq(nodes);
-        // Without the current copy, a standby has the only data. A removed service may be deployed again.
-        let is_kept =
-            || !store.has_current_copy(volume) || store.slots_of_volume(volume).next().is_none();
-        if is_settled || is_kept() {
-            continue;
-        }
+    wanted
+}
 
-        let standby = |node: &NodeId| {
-            let known = volume
-                .standbys
-                .iter()
-                .find(|one| one.node == *node)
-                .cloned();
-            known.unwrap_or(StandbyCopy {
-                node: *node,
-                points: Vec::new(),
-            })
-        };
-        changes.push(Change::update(Volume {
-            standbys: nodes.iter().map(standby).collect(),
-            ..Volume::clone(volume)
-        }));
+/// Returns the volume with these standbys; `None` if it stays as it is.
+pub(super) fn placed(
+    store: &Store,
+    volume: &Volume,
+    nodes: Option<&Vec<NodeId>>,
+) -> Option<Volume> {
+    let nodes = nodes.map_or(&[][..], Vec::as_slice);
+    let is_settled = volume.standbys.iter().map(|one| &one.node).eq(nodes);
+    // Without the current copy, a standby has the only data. A removed service may be deployed again.
+    if is_settled
+        || !store.has_current_copy(volume)
+        || store.slots_of_volume(volume).next().is_none()
+    {
+        return None;
     }
-    changes
+
+    let standby = |node: &NodeId| {
+        let known = volume.spare_copies().find(|one| one.node == *node).cloned();
+        known.unwrap_or(StandbyCopy {
+            node: *node,
+            points: Vec::new(),
+        })
+    };
+    let mut next = Volume {
+        standbys: nodes.iter().map(standby).collect(),
+        ..volume.clone()
+    };
+    next.former_standbys
+        .retain(|one| !nodes.contains(&one.node));
+    Some(next)
 }
 
 /// `loads` counts the volumes of each node that was a candidate, with the new standbys of this review.

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::backup::{BackupSpec, Chore, Runs};
-use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Task, Usage, Volume, VolumeUser};
+use shoal_proto::backup::check::{Checks, Extent, PARTS};
+use shoal_proto::backup::{BackupSpec, Chore, Contents, Runs, Target};
+use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Task, Usage, Volume};
 use shoal_proto::task_state::TaskState;
-use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Storage;
 
+use super::soundness::is_in;
 use crate::store::Store;
 use crate::volumes::points::together;
 
@@ -34,24 +36,15 @@ pub enum Data {
     State,
     /// The backups of the target.
     Repository,
+    /// The data of the target that a check reads.
+    Packs(Extent),
 }
 
-fn part_of(slot: u64, node: Option<NodeId>) -> String {
+pub(super) fn part_of(slot: u64, node: Option<NodeId>) -> String {
     match (slot, node) {
         (0, Some(node)) => node.to_string(),
         _ => slot.to_string(),
     }
-}
-
-/// Returns the time of the last backup of a service that has the volume's files, or a dump of them.
-pub fn backed_up_at(store: &Store, volume: &Volume) -> Option<Timestamp> {
-    let of_user = |(service, user): (&Arc<Service>, &VolumeUser)| {
-        let part = part_of(user.slot, Some(volume.node));
-        store
-            .runs(&service.spec.name, &part, Chore::Backup)?
-            .succeeded_at
-    };
-    store.slots_of_volume(volume).filter_map(of_user).max()
 }
 
 impl Subject {
@@ -84,6 +77,8 @@ impl Subject {
                     .then(|| of_cluster(Chore::Backup, Data::State)),
             );
             all.push(of_cluster(Chore::Prune, Data::Repository));
+            let extent = next_extent(store, target);
+            all.extend(extent.map(|extent| of_cluster(Chore::Check, Data::Packs(extent))));
         }
         all
     }
@@ -171,7 +166,30 @@ impl Subject {
     /// Returns `None` until the leader has begun a record for the present target.
     pub fn runs<'a>(&self, store: &'a Store) -> Option<&'a Runs> {
         let runs = store.runs(self.service_name(), &self.part, self.chore);
-        runs.filter(|runs| runs.target == self.target)
+        runs.filter(|runs| is_in(store, runs, &self.target))
+    }
+
+    /// Sorts the volumes of a point by their `sizes`. A node of release 0.4 tells only the size of all.
+    pub fn contents(&self, store: &Store, sizes: &[u64], total_bytes: u64) -> Contents {
+        let last = store.runs(self.service_name(), &self.part, self.chore);
+        // Below level 5, only the size of all volumes is known.
+        let had_data = |name: &String, last: &Runs| {
+            last.contents.filled.contains(name)
+                || last.contents.emptied.contains(name)
+                || total_bytes == 0 && last.bytes > 0 && last.contents.epochs.is_empty()
+        };
+
+        let mut contents = Contents::default();
+        for (index, volume) in self.volumes().iter().enumerate() {
+            let name = &volume.name;
+            if *sizes.get(index).unwrap_or(&total_bytes) > 0 {
+                contents.filled.insert(name.clone());
+            } else if self.chore == Chore::Backup && last.is_some_and(|last| had_data(name, last)) {
+                contents.emptied.insert(name.clone());
+            }
+            contents.epochs.insert(volume.id, volume.epoch);
+        }
+        contents
     }
 
     pub fn volumes(&self) -> &[Arc<Volume>] {
@@ -181,13 +199,37 @@ impl Subject {
         }
     }
 
+    /// Returns the tasks of the service that mount the volumes.
+    pub fn tasks(&self, store: &Store) -> Vec<TaskId> {
+        let own = self.service.as_ref().map(|service| service.id);
+        let all = self
+            .volumes()
+            .iter()
+            .flat_map(|one| store.tasks_of_volume(one));
+        let ids = all
+            .filter(|task| Some(task.service_id) == own)
+            .map(|task| task.id);
+        Vec::from_iter(BTreeSet::from_iter(ids))
+    }
+
     /// Returns the node that has the data; `None` if any manager has it, or if the task has no node.
     pub fn node(&self) -> Option<NodeId> {
         match &self.data {
             Data::Volumes(volumes) => Some(volumes[0].node),
             Data::Output(task) => task.node_id,
-            Data::State | Data::Repository => None,
+            Data::State | Data::Repository | Data::Packs(_) => None,
         }
+    }
+}
+
+/// Returns the extent of a target's next scheduled check; `None` if it has none. A part comes again until it passes.
+fn next_extent(store: &Store, target: &Target) -> Option<Extent> {
+    let last = store.inspection(target).map_or(0, |known| known.last_part);
+    match target.checks {
+        _ if !store.allows(Feature::SoundBackups) => None,
+        Checks::None => None,
+        Checks::Structure => Some(Extent::Structure),
+        Checks::Data => Some(Extent::Part(last % PARTS + 1)),
     }
 }
 

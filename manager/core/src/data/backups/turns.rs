@@ -21,7 +21,7 @@ pub fn due(store: &Store, now: Timestamp, running: &[Subject]) -> Vec<Subject> {
     let mut subjects = wanted(store, now);
     // No run waits for ever behind others that are always due.
     subjects.sort_by_cached_key(|subject| {
-        let is_last = matches!(subject.data, Data::State | Data::Repository);
+        let is_last = subject.service.is_none();
         (is_last, subject.chore, next_run(store, subject, now))
     });
 
@@ -48,8 +48,11 @@ fn may_begin(subject: &Subject, running: &[Subject]) -> bool {
     let mut of_target = running.iter().filter(is_of_target);
     let is_free = match subject.data {
         // A prune locks the whole repository, and one state after all volumes is enough.
-        Data::Repository | Data::State => of_target.next().is_none(),
-        Data::Volumes(_) | Data::Output(_) => of_target.all(|one| one.chore != Chore::Prune),
+        Data::Repository => of_target.next().is_none(),
+        Data::State => of_target.all(|one| one.chore == Chore::Check),
+        Data::Volumes(_) | Data::Output(_) | Data::Packs(_) => {
+            of_target.all(|one| one.chore != Chore::Prune)
+        }
     };
     let clashes = |one: &Subject| is_same(one, subject) || shares_shadow(one, subject);
     let alike = running.iter().filter(|one| one.chore == subject.chore);

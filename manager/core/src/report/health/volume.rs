@@ -13,6 +13,7 @@ pub fn volume_urgency(store: &Store, volume: &Volume, state: State) -> Urgency {
         State::Ambiguous => Kind::DataAwaited,
         State::Unavailable if store.is_volume_needed(volume) => Kind::DataAwaited,
         State::LeftBehind => Kind::DataLeft,
+        State::InUse if data::lost(store, volume).is_some() => Kind::WritesLost,
         State::InUse if data::unmoved(store, volume).is_some() => Kind::MoveFailed,
         State::InUse => return Urgency::Good,
         State::Moving => return Urgency::Busy,

@@ -10,14 +10,15 @@ use crate::slot::outgoing;
 use crate::store::Store;
 use crate::volumes::sharers::missed_by;
 use crate::volumes::slots::is_surplus;
-use crate::volumes::{Reason, explain_left, left_by, wait_of};
+use crate::volumes::{Reason, explain_left, is_displaced, left_by, wait_of};
 
 const LEFT: &str = "has data that its service does not see";
 
 /// Returns the troubles of the whole cluster, with those of removed services. Tasks may repeat a trouble.
 pub fn all(store: &Store) -> Vec<Trouble> {
-    let mut all = Vec::from_iter(store.volumes().filter_map(|one| left(one)));
+    let mut all = Vec::from_iter(store.volumes().filter_map(|one| left(store, one)));
     all.extend(store.volumes_moving().filter_map(|one| unmoved(store, one)));
+    all.extend(store.volumes().filter_map(|one| lost(store, one)));
     all.extend(store.services().filter_map(|one| missed(store, one)));
     all.extend(store.services().flat_map(|one| awaited(store, one)));
     all
@@ -26,10 +27,14 @@ pub fn all(store: &Store) -> Vec<Trouble> {
 /// Returns the troubles that the state of a service's tasks does not show.
 pub(super) fn of_service(store: &Store, service: &Service) -> Vec<Trouble> {
     let volumes = left_by(store, service).into_iter();
-    let mut all = Vec::from_iter(volumes.filter_map(|one| left(one)));
+    let mut all = Vec::from_iter(volumes.filter_map(|one| left(store, one)));
     all.extend(missed(store, service));
     let volumes = store.volumes_of_service(&service.spec.name);
-    all.extend(volumes.filter_map(|one| unmoved(store, one)));
+    all.extend(
+        volumes
+            .flat_map(|one| [lost(store, one), unmoved(store, one)])
+            .flatten(),
+    );
     // A job whose task waits for its volume would merely count as running.
     if service.spec.mode.is_job() {
         all.extend(awaited(store, service).next());
@@ -41,10 +46,12 @@ pub(super) fn of_service(store: &Store, service: &Service) -> Vec<Trouble> {
 pub(crate) fn of_node(store: &Store, node: NodeId) -> Option<Trouble> {
     let is_orphan = |volume: &&Arc<Volume>| {
         let mut users = volume.users.iter();
-        users
-            .any(|user| user.usage == Usage::Left && store.service_by_name(&user.service).is_none())
+        users.any(|user| {
+            (user.usage == Usage::Left || is_displaced(store, volume))
+                && store.service_by_name(&user.service).is_none()
+        })
     };
-    left(store.volumes_on(node).find(is_orphan)?)
+    left(store, store.volumes_on(node).find(is_orphan)?)
 }
 
 /// A task that waits has an error, so no other task has to be read.
@@ -71,7 +78,8 @@ pub(crate) fn of_task(store: &Store, task: &Task) -> Option<Trouble> {
         Reason::Ambiguous(_) => String::new(),
         _ => format!(" on {}", volume.node_name),
     };
-    let cure = match &wait.reason {
+    let reason = wait.reason.deepest(store, volume);
+    let cure = match &reason {
         Reason::NodeDrained => format!("shoal node update --availability active {}", volume.node),
         Reason::Apart(node) => move_command(store, volume, node),
         Reason::Constraints => move_command(store, volume, "NODE"),
@@ -80,10 +88,7 @@ pub(crate) fn of_task(store: &Store, task: &Task) -> Option<Trouble> {
         _ => format!("shoal service why {service}"),
     };
 
-    let detail = format!(
-        "{service} waits for the volume {name}{place}: {}",
-        wait.reason
-    );
+    let detail = format!("{service} waits for the volume {name}{place}: {reason}");
     let trouble = about(
         volume,
         Kind::DataAwaited,
@@ -93,9 +98,44 @@ pub(crate) fn of_task(store: &Store, task: &Task) -> Option<Trouble> {
     Some(trouble.with_detail(detail).with_advice(wait.cure(store)))
 }
 
-fn left(volume: &Volume) -> Option<Trouble> {
-    let (detail, advice) = explain_left(volume)?;
-    let trouble = about(volume, Kind::DataLeft, LEFT, &use_command(volume));
+fn left(store: &Store, volume: &Volume) -> Option<Trouble> {
+    let (detail, advice) = explain_left(store, volume)?;
+    let cure = match is_displaced(store, volume) {
+        true => "shoal volume ls --cluster".to_owned(),
+        false => lost_by(store, volume).unwrap_or_else(|| use_command(volume)),
+    };
+    let trouble = about(volume, Kind::DataLeft, LEFT, &cure);
+    Some(trouble.with_detail(detail).with_advice(advice))
+}
+
+/// Returns the command that lists the ways back to left data, if that is out of reach and has backups.
+fn lost_by(store: &Store, volume: &Volume) -> Option<String> {
+    Reason::of_absence(store, volume.node)?;
+    let mut services = volume
+        .users
+        .iter()
+        .filter_map(|user| store.service_by_name(&user.service));
+    let service = services.find(|one| one.spec.backup.target.is_some())?;
+    Some(format!("shoal service why {}", service.spec.name))
+}
+
+pub(crate) fn lost(store: &Store, volume: &Volume) -> Option<Trouble> {
+    let since = volume.lost_since?.whole_seconds();
+    let (service, _) = store.slots_of_volume(volume).next()?;
+    let service = &service.spec.name;
+    let name = &volume.name;
+    let fact = format!("has lost the writes after {since} in a failover");
+    let detail = format!("{service} has gone on from the standby copy of {name} of {since}");
+    let advice = format!(
+        "if the former node returns, it keeps its data in a volume {name}-replaced-TIME; accept the loss with \
+         `shoal backup accept {service}`"
+    );
+    let trouble = about(
+        volume,
+        Kind::WritesLost,
+        &fact,
+        &format!("shoal service why {service}"),
+    );
     Some(trouble.with_detail(detail).with_advice(advice))
 }
 

@@ -133,22 +133,36 @@ kinds! {
     /// A task waits for a [volume](../applications/volumes.md) that is missing, ambiguous, or on a node that the task
     /// cannot use.
     DataAwaited = Bad, DataAwaited, health: Health::Degraded, why: Why::Volume, doctor: VOLUME_AWAITED;
-    /// A service runs without data that it has left on another node, until `volume use`, `volume forget` or
+    /// A service runs without data that it has left on another node or under a former name, until `volume use`, `volume forget` or
     /// `volume rm` settles it.
     DataLeft = Warn, DataLeft, health: Health::DataLeft, why: Why::DataLeft, doctor: VOLUME_LEFT;
+    /// A [failover](../applications/standby-copies.md#failover) has lost the last writes, until `backup accept`.
+    WritesLost = Warn, DataLeft, health: Health::DataLeft, why: Why::DataLeft, doctor: WRITES_LOST;
     /// The last move of a volume has failed, or a drain or a constraint needs a move that cannot begin.
     MoveFailed = Warn, Move, health: Health::MoveFailed, why: Why::VolumeMove, doctor: VOLUME_MOVE;
 
-    /// A [backup](../operate/volume-backups.md) has failed, or old ones cannot be removed.
+    /// A [backup](../operate/volume-backups.md) has failed, old ones cannot be removed, or a check cannot run.
     BackupFailed = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
         metric: Metric::BackupProblems("failed");
     /// A backup is three hours late.
     BackupLate = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
         metric: Metric::BackupProblems("late");
+    /// A check or a restore has found a target [damaged](../operate/check-backups.md).
+    BackupDamaged = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_UNSOUND,
+        metric: Metric::BackupProblems("damaged");
+    /// The folder of a target is out of reach, or its repository was replaced or repaired, or has lost a last backup.
+    BackupMissing = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_UNSOUND,
+        metric: Metric::BackupProblems("missing");
+    /// A volume has become empty, or an anonymous one has data, until `backup accept`.
+    BackupGap = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_GAP,
+        metric: Metric::BackupProblems("gap");
+    /// A volume has lost its backups or standby copies without a request, until `backup accept`.
+    ProtectionEnded = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_GAP,
+        metric: Metric::BackupProblems("ended");
     /// One node has both the data of a service and its backups.
     BackupOnOwnNode = Warn, BackupNode, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_NODE,
         metric: Metric::BackupProblems("own-node");
-    /// A [standby copy](../applications/standby-copies.md) has failed, is late, or has no node.
+    /// A [standby copy](../applications/standby-copies.md) has failed, is late, has no node, or cannot be promoted.
     Standby = Warn, Standby, health: Health::Unprotected, why: Why::Backup, doctor: STANDBY_COPY,
         metric: Metric::BackupProblems("standby");
     /// A [restored cluster](../operate/volume-backups.md#bring-a-whole-site-back) waits for
@@ -204,6 +218,9 @@ checks! {
     VOLUME_MOVE = of_each("volume-move", restarting),
         "a volume could not move: remove the cause, and move it again";
     BACKUP_FAILED = of_each("backup-failed"), "a backup has failed or is late";
+    BACKUP_UNSOUND = of_each("backup-unsound"), "a restore from a target could fail";
+    BACKUP_GAP = of_each("backup-gap"), "a service has data that is not protected";
+    WRITES_LOST = of_each("writes-lost"), "a task has gone on from a standby copy, without its last writes";
     BACKUP_NODE = of_each("backup-node", restarting),
         "the loss of one node would lose both a volume and its backups";
     STANDBY_COPY = of_each("standby-copy"), "a standby copy has failed, is late, or has no node";

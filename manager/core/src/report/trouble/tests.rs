@@ -15,7 +15,11 @@ fn each_kind_is_in_each_view_that_its_row_names() {
     for (kind, _) in Kind::ALL {
         let (world, outside) = scenes::raise(*kind);
         let all = find(&world.store, &outside, world.now);
-        let trouble = all.iter().find(|one| one.kind == *kind);
+        // A target's trouble is also one of the cluster, which has no health.
+        let trouble = all
+            .iter()
+            .find(|one| one.kind == *kind && one.subject == "web");
+        let trouble = trouble.or_else(|| all.iter().find(|one| one.kind == *kind));
         let trouble = trouble.unwrap_or_else(|| panic!("{kind:?} is not among {all:#?}"));
 
         let listed = problems::find(&world.store, &outside, world.now);

@@ -1,5 +1,8 @@
 //! Schedules, retention, standby copies and restores.
 
+mod losses;
+mod soundness;
+
 use std::time::Duration;
 
 use shoal_proto::backup::{
@@ -33,19 +36,12 @@ impl Site {
     fn protecting(spec: ServiceSpec) -> (Self, ServiceId) {
         let mut site = Self::new(1);
         let target = Target {
-            location: Location::Folder {
-                path: "/shelf".into(),
-                node: Some(node(2)),
-            },
-            restic: Arc::default(),
-            password: Hidden::default(),
-            former_passwords: Vec::new(),
-            node_password: Hidden::default(),
             node_key: Some("key".into()),
             schedule: "@hourly".into(),
-            time_zone: None,
-            keep: Retention::default(),
-            has_state: true,
+            ..Target::at(Location::Folder {
+                path: "/shelf".into(),
+                node: Some(node(2)),
+            })
         };
         site.order(BackupRequest::PutTarget {
             name: "shelf".into(),
@@ -92,9 +88,18 @@ impl Site {
                 target: subject.target.clone(),
                 pause: Duration::from_secs(pause_seconds),
                 has_point_failed: false,
+                repository_id: self.repository_id(),
+                contents: None,
                 result: failure.map_or(Ok((self.world.now, 1)), |reason| Err(reason.into())),
             })));
         }
+    }
+
+    fn repository_id(&self) -> String {
+        let target = self.world.store.backup_target("shelf");
+        target
+            .map(|one| one.repository_id.clone())
+            .unwrap_or_default()
     }
 
     fn faults(&self) -> Vec<Kind> {
@@ -516,7 +521,7 @@ fn only_good_backups_of_the_same_volume_displace_each_other() {
     let (site, _) = Site::protecting(saved(single("db")));
     let id = site.rows(1).id;
     let kept = |all: &[Snapshot]| {
-        let expired = expired(&site.world.store, "shelf", all);
+        let expired = expired(&site.world.store, "shelf", all, Timestamp::MAX);
         let kept = all.iter().filter(|one| !expired.contains(one));
         Vec::from_iter(
             kept.map(|one| one.at.0 / 1_000_000_000 / DAY)
@@ -562,7 +567,7 @@ fn a_prune_keeps_to_the_floor_whatever_the_spec_says() {
         cluster.retention_floors = floors.into_iter().collect();
         site.world
             .apply(&[crate::store::change::Change::update(cluster)]);
-        let removed = expired(&site.world.store, "shelf", &year).len();
+        let removed = expired(&site.world.store, "shelf", &year, Timestamp::MAX).len();
         assert_eq!(year.len() - removed, kept, "{floor}");
     }
 }
@@ -584,7 +589,10 @@ fn a_restore_takes_neither_an_empty_backup_nor_that_of_another_replica() {
 
     let newest = |day: Option<i64>| {
         let until = day.map(|day| Timestamp::from_seconds(day * DAY));
-        restore::newest(&site.world.store, all.iter(), &own, until).map(|one| one.id.as_str())
+        let early = all
+            .iter()
+            .filter(|one| until.is_none_or(|until| one.at <= until));
+        restore::newest(&site.world.store, early, &own, Timestamp::MAX).map(|one| one.id.as_str())
     };
     assert_eq!(
         [newest(None), newest(Some(1)), newest(Some(0))],

@@ -19,6 +19,7 @@ use crate::network::allocator;
 use crate::store::Store;
 use crate::store::change::{Change, Object};
 use crate::store::draft::Draft;
+use crate::volumes::names;
 
 pub(crate) enum Target {
     /// The networks, secrets and configs of `spec` have to exist, and its services need the label of the stack.
@@ -221,7 +222,23 @@ impl Begun {
             }
         }
 
-        for change in removal::remove_services(store, &stack.name, &removed) {
+        let specs = spec.services.values().map(|one| &one.spec);
+        let created =
+            Vec::from_iter(specs.filter(|one| store.service_by_name(&one.name).is_none()));
+        let mut changes = removal::remove_services(store, &stack.name, &removed);
+        for (warning, marks) in removed
+            .iter()
+            .filter_map(|one| names::of_renamed(store, one, &created))
+        {
+            self.warnings.push(warning);
+            // Two services may share a volume.
+            for mark in marks {
+                if !changes.contains(&mark) {
+                    changes.push(mark);
+                }
+            }
+        }
+        for change in changes {
             self.after.apply_scratch(now, &change)?;
             self.changes.push(change);
         }
@@ -294,9 +311,10 @@ impl Begun {
         ids: &mut dyn IdSource,
     ) -> Result<Action, Failure> {
         let name = &wanted.spec.name;
-        let present = self.after.service_by_name(name);
-        let was_global = present.is_some_and(|service| service.spec.mode.is_global());
-        let lifted = present.map(|service| lifted::warnings(&service.spec, &wanted.spec));
+        let present = self.after.service_by_name(name).cloned();
+        let was_global = present
+            .as_ref()
+            .is_some_and(|one| one.spec.mode.is_global());
         let difference = difference(&self.after, stack, wanted, is_forced, now, ids)?;
         difference.apply(&mut self.after, now)?;
         if difference.action == Action::Restart {
@@ -307,8 +325,12 @@ impl Begun {
             self.after = draft.store;
         }
 
-        for warning in lifted.into_iter().flatten() {
-            self.warnings.push(format!("service {name}: {warning}"));
+        if let Some(present) = present {
+            let new = &difference.service.spec;
+            let all = [lifted::warnings, names::warnings].map(|find| find(&present.spec, new));
+            for warning in all.concat() {
+                self.warnings.push(format!("service {name}: {warning}"));
+            }
         }
         let finds_data = self.after.allows(Feature::Volumes) && wanted.spec.is_single();
         if was_global && wanted.spec.follows_volumes() && !finds_data {

@@ -4,8 +4,10 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
+use shoal_proto::extension::backups;
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::job::RunState;
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::rollout::{FormerSpec, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec, TaskSpec};
@@ -75,6 +77,10 @@ pub(super) fn difference(
             stack.name
         )));
     }
+    let wanted = &StackService {
+        spec: with_protection(store, stack, &wanted.spec),
+        ..wanted.clone()
+    };
     if discriminant(&present.spec.mode) == discriminant(&wanted.spec.mode) {
         return update(
             store,
@@ -110,6 +116,30 @@ pub(super) fn difference(
 fn has_ended_before_import(store: &Store, service: &Service) -> bool {
     let mut tasks = store.tasks_of_service(service.id).peekable();
     service.job.is_imported || tasks.peek().is_some() && tasks.all(|task| task.status.is_imported)
+}
+
+/// Returns the spec of a file with the present settings for backups and standby copies that no revision has named. If
+/// these no longer suit the spec, they end, and the volumes tell of it.
+pub fn with_protection(store: &Store, stack: &Stack, wanted: &ServiceSpec) -> ServiceSpec {
+    let present = store
+        .service_by_name(&wanted.name)
+        .filter(|_| store.allows(Feature::SoundBackups));
+    let Some(present) = present.filter(|one| !one.spec.backup.is_default()) else {
+        return wanted.clone();
+    };
+
+    let was_in_file = |label: &str| {
+        let mut all = stack
+            .revisions()
+            .filter_map(|revision| revision.spec.services.get(&wanted.name));
+        all.any(|one| one.spec.labels.contains_key(label))
+    };
+    let mut spec = wanted.clone();
+    backups::inherit(&mut spec, &present.spec, |label| !was_in_file(label));
+    match validate::backups::check(&spec, Some(present), store) {
+        Ok(()) => spec,
+        Err(_) => wanted.clone(),
+    }
 }
 
 /// Returns the wanted spec with the parts of the present one that no file sets.

@@ -9,7 +9,7 @@ use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use crate::store::calendar::Calendar;
 use crate::store::{Store, no_target};
 
-pub(super) fn check(
+pub(crate) fn check(
     spec: &ServiceSpec,
     own: Option<&Service>,
     store: &Store,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::autoscale::{self, Autoscale, Bounds};
+use shoal_proto::backup::check::{Checks, Inspection};
 use shoal_proto::backup::{
-    BackupSpec, Chore, Hidden, Location, Protection, Retention, Runs, Target,
+    BackupSpec, Chore, Cover, Hidden, Location, Protection, Retention, Runs, Target,
 };
 use shoal_proto::cause::Cause;
 use shoal_proto::certificate::{Account, AcmeSpec, Certificate};
@@ -263,13 +264,25 @@ fn target() -> Target {
         time_zone: None,
         keep: Retention::default(),
         has_state: true,
+        repository_id: "1".into(),
+        checks: Checks::Data,
+        options: vec!["s3.bucket-lookup=path".into()],
     }
 }
 
 fn protection() -> Object {
     let mut record = Protection::default();
     let part = record.parts.entry("1".into()).or_default();
-    part.runs.insert(Chore::Backup, Runs::default());
+    let mut runs = Runs {
+        repository_id: "1".into(),
+        is_missing: true,
+        ..Runs::default()
+    };
+    runs.contents.filled.insert("rows".into());
+    part.runs = [(Chore::Backup, runs), (Chore::Check, Runs::default())].into();
+    record.inspections = [("1".into(), Inspection::default())].into();
+    record.trials = [("2".into(), Timestamp(1))].into();
+    record.accepted_paths = ["/data".into()].into();
     record.into()
 }
 
@@ -306,6 +319,10 @@ fn volume() -> Object {
         node: volume.node,
         points: vec![Timestamp(1)],
     });
+    volume.former_standbys = volume.standbys.clone();
+    volume.cover = Cover::ALL;
+    volume.lost_since = Some(Timestamp(1));
+    volume.is_displaced = true;
     volume.into()
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use shoal_proto::backup::check::Checks;
+use shoal_proto::backup::{Chore, Contents, Cover, Protection};
 use shoal_proto::certificate::RouteKeys;
 use shoal_proto::extension::Extended;
 use shoal_proto::image::DigestSource;
@@ -9,6 +11,7 @@ use shoal_proto::job::JobStatus;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
+    Volume,
 };
 use shoal_proto::rollout::Drain;
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
@@ -68,6 +71,8 @@ impl Restrict for Object {
             Self::Service(service) => service.restrict(level),
             Self::Network(network) => network.restrict(level),
             Self::Task(task) => task.restrict(level),
+            Self::Volume(volume) => volume.restrict(level),
+            Self::Protection(record) => record.restrict(level),
             // The other kinds have gained no field, and requests for a newer kind are refused below its level.
             _ => {}
         }
@@ -92,6 +97,13 @@ impl Restrict for Cluster {
         if !Feature::PasswordChanges.is_in(level) {
             for target in self.backup_targets.values_mut() {
                 target.former_passwords.clear();
+            }
+        }
+        if !Feature::SoundBackups.is_in(level) {
+            for target in self.backup_targets.values_mut() {
+                target.repository_id.clear();
+                target.checks = Checks::default();
+                target.options.clear();
             }
         }
         if !Feature::Routes.is_in(level) {
@@ -379,6 +391,37 @@ impl Restrict for Network {
             && let Some(allocation) = &mut self.allocation
         {
             allocation.reclaimed.clear();
+        }
+    }
+}
+
+impl Restrict for Volume {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::SoundBackups.is_in(level) {
+            self.former_standbys.clear();
+            self.cover = Cover::default();
+            self.lost_since = None;
+            self.is_displaced = false;
+        }
+    }
+}
+
+impl Restrict for Protection {
+    fn restrict(&mut self, level: u32) {
+        if Feature::SoundBackups.is_in(level) {
+            return;
+        }
+
+        self.inspections.clear();
+        self.trials.clear();
+        self.accepted_paths.clear();
+        for part in self.parts.values_mut() {
+            part.runs.remove(&Chore::Check);
+            for runs in part.runs.values_mut() {
+                runs.repository_id.clear();
+                runs.is_missing = false;
+                runs.contents = Contents::default();
+            }
         }
     }
 }

@@ -59,6 +59,7 @@ pub const VOLUMES: Need = Named(Feature::Volumes, "managing the volumes of all n
 
 pub const IMPORTS: Need = Named(Feature::EndedTasks, "the import of ended tasks");
 pub const PASSWORDS: Need = Named(Feature::PasswordChanges, "changing a target's password");
+pub const SOUNDNESS: Need = Named(Feature::SoundBackups, "this command about backups");
 
 /// The match names every request, so a new one does not compile without its row.
 fn needs_of(request: &ControlRequest) -> &'static [Need] {
@@ -79,6 +80,9 @@ fn needs_of(request: &ControlRequest) -> &'static [Need] {
         R::CreateUser { .. } | R::GrantHosts { .. } | R::RemoveUser(_) => &[USERS],
         R::UpdateCluster { root: Some(_), .. } => &[ROOT],
         R::Backups(BackupRequest::Password { .. }) => &[BACKUPS, PASSWORDS],
+        R::Backups(BackupRequest::Accept { .. } | BackupRequest::Finding { .. }) => {
+            &[BACKUPS, SOUNDNESS]
+        }
         R::Backups(_) => &[BACKUPS],
         R::JudgeCanaries { .. } | R::Autoscale { .. } => &[DECISIONS],
         R::Problems(_) => &[PROBLEMS],

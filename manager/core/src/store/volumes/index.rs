@@ -33,7 +33,7 @@ pub(crate) fn nodes_of(volume: &Volume) -> impl Iterator<Item = NodeId> {
         .iter()
         .chain(&volume.retired)
         .map(|copy| copy.node)
-        .chain(volume.standbys.iter().map(|standby| standby.node))
+        .chain(volume.spare_copies().map(|standby| standby.node))
         .chain(target)
         .chain([volume.node])
 }

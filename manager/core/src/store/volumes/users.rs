@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -53,7 +54,9 @@ impl Store {
             user.usage != Usage::Unmounted && self.service_by_name(&user.service).is_some()
         };
         let is_named = self.services_mounting(&volume.name).next().is_some();
-        is_named && volume.standing != Standing::Forgotten || volume.users.iter().any(needs)
+        is_named && volume.standing != Standing::Forgotten
+            || volume.is_displaced
+            || volume.users.iter().any(needs)
     }
 
     /// Prefers a writable mount.
@@ -178,6 +181,7 @@ impl Store {
             | (Standing::Chosen, Some(Usage::Left)) => Standing::Ordinary,
             (standing, _) => standing,
         };
+        volume.is_displaced &= usage != Some(Usage::Using);
         let service = self.service(task.service_id);
         let stack = service.and_then(|service| service.spec.labels.get(NAMESPACE_LABEL));
         let owner = stack.filter(|stack| volume.name.starts_with(&format!("{stack}_")));
@@ -232,8 +236,25 @@ impl Store {
                     .users
                     .retain(|user| is_own(user) || !self.goes_with_writer(user));
             }
+            if next == Some(Usage::Unmounted) && usage != Usage::Unmounted {
+                volume.is_displaced |= self.displaces(task, &volume);
+            }
             self.set_usage(now, volume, task, next);
         }
+    }
+
+    /// Returns whether a task has another volume at the path at which its slot had this one.
+    fn displaces(&self, task: &Task, volume: &Volume) -> bool {
+        let service = self.service(task.service_id);
+        let previous = service.and_then(|service| service.previous_spec.as_ref());
+        let earlier = self.tasks_of_slot(task.service_id, task.slot);
+        let specs = earlier
+            .map(|earlier| &earlier.spec)
+            .chain(previous.map(|spec| &spec.task));
+        let mut pairs = specs.flat_map(|spec| spec.container.displaced_by(&task.spec.container));
+        self.allows(Feature::SoundBackups)
+            && volume.storage != Storage::Shared
+            && pairs.any(|[old, _]| self.leads_to(task, old, volume))
     }
 
     /// Returns whether a user looks for the current volume again when the writer has left. A backup job would

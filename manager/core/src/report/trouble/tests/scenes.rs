@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::backup::{
-    Chore, FailedRuns, Hidden, Location, Part, Protection, Retention, Runs, Target,
-};
+use shoal_proto::backup::check::{Extent, Finding};
+use shoal_proto::backup::{Chore, FailedRuns, Location, Part, Protection, Runs, Target};
 use shoal_proto::certificate::{Account, Certificate, Issued, Setback};
 use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::{NodeId, ServiceId};
@@ -21,6 +20,7 @@ use shoal_proto::spec::{
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use crate::data::backups::findings;
 use crate::network::certificates::{Period, statuses};
 use crate::report::health::ManagerFault;
 use crate::report::trouble::{Kind, Outside};
@@ -96,6 +96,16 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::DataAwaited | Kind::DataLeft | Kind::MoveFailed => break_volume(world, kind),
         Kind::BackupFailed | Kind::BackupLate | Kind::BackupOnOwnNode | Kind::Standby => {
             break_backup(world, kind);
+        }
+        Kind::BackupDamaged | Kind::BackupMissing | Kind::BackupGap => break_backup(world, kind),
+        Kind::WritesLost | Kind::ProtectionEnded => {
+            start(world, writer(VolumeAffinity::Follow));
+            let mut volume = Volume::clone(world.store.volume_at("rows", N1).unwrap());
+            match kind {
+                Kind::WritesLost => volume.lost_since = Some(world.now),
+                _ => volume.cover.backups = true,
+            }
+            world.apply(&[Change::update(volume)]);
         }
         Kind::Unconfirmed => {
             world.make_manager(1);
@@ -282,23 +292,17 @@ fn break_volume(world: &mut World, kind: Kind) {
 
 fn break_backup(world: &mut World, kind: Kind) {
     let target = Target {
-        location: Location::Folder {
+        node_key: Some("key".into()),
+        schedule: "@hourly".into(),
+        has_state: false,
+        ..Target::at(Location::Folder {
             path: "/shelf".into(),
             node: Some(if kind == Kind::BackupOnOwnNode {
                 N1
             } else {
                 N2
             }),
-        },
-        restic: Arc::default(),
-        password: Hidden::default(),
-        former_passwords: Vec::new(),
-        node_password: Hidden::default(),
-        node_key: Some("key".into()),
-        schedule: "@hourly".into(),
-        time_zone: None,
-        keep: Retention::default(),
-        has_state: false,
+        })
     };
     change_cluster(world, |cluster| {
         cluster.backup_targets.insert("shelf".into(), target);
@@ -308,8 +312,17 @@ fn break_backup(world: &mut World, kind: Kind) {
     world.disks = Some(Default::default());
     start(world, spec);
 
-    let runs = Runs {
-        is_late: kind != Kind::BackupOnOwnNode,
+    world.add_node(2);
+    if kind == Kind::BackupDamaged {
+        let finding = Finding::Damaged {
+            extent: Extent::All,
+            reason: "a pack is missing".into(),
+        };
+        world.apply(&findings::plan(&world.store, "", &finding, world.now));
+    }
+    let mut runs = Runs {
+        is_late: matches!(kind, Kind::BackupLate | Kind::Standby),
+        is_missing: kind == Kind::BackupMissing,
         failure: (kind == Kind::BackupFailed).then(|| FailedRuns {
             at: world.now,
             reason: "the disk is full".into(),
@@ -318,6 +331,9 @@ fn break_backup(world: &mut World, kind: Kind) {
         }),
         ..Runs::default()
     };
+    runs.contents
+        .anonymous
+        .extend((kind == Kind::BackupGap).then(|| "/data".to_owned()));
     let chore = if kind == Kind::Standby {
         Chore::Copy
     } else {

@@ -1,0 +1,93 @@
+//! Remembers the protection of each volume, so that it ends only on request.
+//!
+//! ## Design notes
+//! The volume has the memory, not the service. So a deployment, a rollback, a rename and another client all look alike.
+
+use std::sync::Arc;
+
+use shoal_proto::backup::{Cover, Protection};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
+use shoal_proto::volume::Storage;
+
+use super::records;
+use crate::store::Store;
+use crate::store::change::Change;
+use crate::volumes::is_displaced;
+
+/// Returns the protection that the services of a volume ask for.
+fn present(store: &Store, volume: &Volume) -> Cover {
+    let slots = store.slots_of_volume(volume);
+    slots.fold(Cover::default(), |all, (service, _)| {
+        all.with(service.spec.backup.cover())
+    })
+}
+
+/// Returns the volume with its present protection noted; `None` if it has that already.
+pub(super) fn noted(store: &Store, volume: &Volume) -> Option<Volume> {
+    let cover = volume.cover.with(present(store, volume));
+    let is_new = cover != volume.cover && volume.storage != Storage::Shared;
+    (is_new && store.allows(Feature::SoundBackups)).then(|| Volume {
+        cover,
+        ..volume.clone()
+    })
+}
+
+/// Returns the volumes of a service that have lost a protection, each with its words. Data that is left behind has a
+/// trouble of its own.
+pub fn ended<'a>(
+    store: &'a Store,
+    service: &'a Service,
+) -> impl Iterator<Item = (&'a Arc<Volume>, &'static str)> {
+    let name = service.spec.name.as_str();
+    let is_own = move |user: &VolumeUser| *user.service == *name && user.usage != Usage::Left;
+    store.volumes_of_service(name).filter_map(move |volume| {
+        volume.cover.name()?;
+        let lost = volume.cover.without(present(store, volume)).name()?;
+        let counts = volume.users.iter().any(is_own) && !is_displaced(store, volume);
+        counts.then_some((volume, lost))
+    })
+}
+
+/// Accepts the end of one protection, or with `None` all that a service and its volumes lack.
+pub(crate) fn accept(store: &Store, service: &Service, only: Option<Cover>) -> Vec<Change> {
+    let name = &service.spec.name;
+    let mut changes = Vec::new();
+    for volume in store.volumes_of_service(name) {
+        let ended = only.unwrap_or(Cover::ALL).without(present(store, volume));
+        let next = Volume {
+            cover: volume.cover.without(ended),
+            lost_since: volume.lost_since.filter(|_| only.is_some()),
+            ..Volume::clone(volume)
+        };
+        changes.extend((next != **volume).then(|| Change::update(next)));
+    }
+
+    let record = store.protection(name).filter(|_| only.is_none());
+    changes.extend(record.and_then(|record| records::change(store, without_gaps(record))));
+    changes
+}
+
+/// A volume that fills and becomes empty again is a new gap, but an anonymous volume stays accepted.
+fn without_gaps(record: &Protection) -> Protection {
+    let mut next = record.clone();
+    for runs in next
+        .parts
+        .values_mut()
+        .flat_map(|part| part.runs.values_mut())
+    {
+        let contents = &mut runs.contents;
+        next.accepted_paths
+            .extend(contents.anonymous.iter().cloned());
+        if contents.emptied.is_empty() {
+            continue;
+        }
+
+        contents.emptied.clear();
+        if contents.filled.is_empty() {
+            runs.bytes = 0;
+            runs.failure = None;
+        }
+    }
+    next
+}
