@@ -324,3 +324,14 @@ fn a_deleted_snapshot_is_missed_and_a_partial_one_is_noticed() {
     let is_outdated = |volumes| restore::has_newer_part([&rows].into_iter(), &both, volumes);
     assert!(is_outdated(&volumes) && !is_outdated(&volumes[..1]));
 }
+
+#[test]
+fn a_clock_that_was_slightly_ahead_does_not_delay_the_first_backup() {
+    let mut spec = saved(single("db"));
+    spec.backup.schedule = Some("* * * * *".into());
+    let (mut site, _) = Site::protecting(spec);
+    site.world.now = Timestamp(site.world.now.0 - Timestamp::from_seconds(600).0);
+    site.review();
+    site.wait(60);
+    assert_eq!(site.due(), ["Backup db.1"]);
+}
