@@ -27,6 +27,8 @@ pub struct NetworkView {
     pub proxy: Option<Arc<ProxyRecord>>,
     pub routes: BTreeMap<ServiceId, Arc<RouteRecord>>,
     pub certificates: Vec<Arc<CertificateRecord>>,
+    /// Whether this state comes from a disk that stores no keys. `certificates` and the key of the hop are then missing.
+    pub lacks_keys: bool,
 }
 
 /// Changes that one message made to the assignment set.

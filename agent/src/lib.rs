@@ -11,6 +11,7 @@
 //! ```
 
 pub mod agent;
+pub mod alone;
 pub mod assignments;
 mod attachments;
 mod contents;

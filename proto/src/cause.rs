@@ -47,7 +47,9 @@ impl TaskStatus {
 
     /// Returns whether the task can answer requests. An unhealthy task runs until its node has stopped it.
     pub fn can_serve(&self) -> bool {
-        self.state == TaskState::Running && self.cause() != Some(Cause::Unhealthy)
+        self.state == TaskState::Running
+            && !self.is_leaving
+            && self.cause() != Some(Cause::Unhealthy)
     }
 
     /// Returns whether the task was rejected because its node could not get the image.

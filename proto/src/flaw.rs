@@ -90,6 +90,10 @@ flaws! {
     LostMessage,
     /// A target counts as sound although a check has found it damaged.
     IgnoredDamage,
+    /// A node that boots alone starts a task whose end it has reported (nomad#1795).
+    RevivedTask,
+    /// A node that boots alone starts a task whose volume has a standby copy.
+    BootsBesideStandby,
 }
 
 impl Flaw {

@@ -124,6 +124,8 @@ pub enum Feature {
     GuardedPayloads,
     /// The store knows the repositories of backups with their damage, and the protection and losses of each volume.
     SoundBackups,
+    /// Nodes restart and boot tasks without a manager, and take their tasks out of service before a shutdown.
+    Alone,
 }
 
 impl Feature {
@@ -179,7 +181,8 @@ impl Feature {
             | Self::RetentionFloors
             | Self::PasswordChanges
             | Self::GuardedPayloads
-            | Self::SoundBackups => 5,
+            | Self::SoundBackups
+            | Self::Alone => 5,
         }
     }
 

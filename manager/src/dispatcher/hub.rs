@@ -122,6 +122,8 @@ impl Common {
     fn state(&self, session: u64, role: NodeRole) -> SessionState {
         let managers = || self.managers.iter();
         SessionState {
+            boots_alone: false,
+            stores_secrets: false,
             session_id: format!("{session:x}"),
             heartbeat_period_ms: self.heartbeat_period_ms,
             managers: managers().map(|one| one.addr.to_string()).collect(),

@@ -8,6 +8,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
+use crate::codec::is_default;
+use crate::alone::Restraint;
 use crate::cause::Cause;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::rollout::Move;
@@ -77,6 +79,12 @@ pub struct TaskStatus {
     /// The same finding for each volume, including the read-only ones.
     #[serde(skip_serializing_if = "MountSet::is_empty")]
     pub shared_mounts: MountSet,
+    /// Number of times that the node has restarted the container after a failure of its own, because it had no manager.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: u32,
+    /// Whether the task gets no more requests, because its machine is shutting down.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_leaving: bool,
 }
 
 impl TaskStatus {
@@ -165,6 +173,9 @@ pub struct Task {
     /// The node's named resources that the scheduler has given the task; `None` if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_resources: Option<Arc<NamedResources>>,
+    /// `None` if the managers let the node boot the task alone. Only dispatchers set it, so no store has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restraint: Option<Restraint>,
 }
 
 /// A place in a service for one task at a time.

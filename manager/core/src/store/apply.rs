@@ -407,6 +407,7 @@ impl Store {
             stop_delay_ms: None,
             named_resources: new.named_resources.clone(),
             by_move: new.by_move.clone(),
+            restraint: None,
         };
         if let Some(id) = new.spec_of {
             let key = ObjectKey::Task(id);

@@ -138,6 +138,7 @@ impl TaskRecord {
             stop_delay_ms,
             named_resources,
             by_move,
+            restraint: _,
         } = task.clone();
         let service_name = service_name.to_string();
         Self {
@@ -198,6 +199,7 @@ impl TaskRecord {
             stop_delay_ms: self.stop_delay_ms,
             named_resources: self.named_resources,
             by_move: self.by_move,
+            restraint: None,
         }
     }
 }
