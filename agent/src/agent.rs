@@ -1,6 +1,7 @@
 //! The agent as a component: its options, the running service, and the handle for the rest of the
 //! node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +11,19 @@ use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::Failure;
-use shoal_proto::id::NodeId;
+use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::wire;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+use crate::alone::boot::{self, Boot};
+use crate::alone::recorder::{self, Recorder};
+use crate::alone::roster::Roster;
+use crate::alone::{Autonomy, Storage};
+use crate::assignments::Assignments;
 use crate::attachments::CurrentManager;
 use crate::executor::Executor;
 use crate::reporter::Reporter;
@@ -43,6 +51,33 @@ pub struct AgentOptions {
     pub entropy: Entropy,
     /// Highest level that this node supports.
     pub level: u32,
+    /// `None` if the node stores no assignments.
+    pub storage: Option<Storage>,
+}
+
+/// The state that the parts of the agent share. Never lock `assignments` while `roster` is locked.
+#[derive(Debug)]
+pub(crate) struct Local {
+    pub(crate) assignments: Arc<Mutex<Assignments>>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) roster: Mutex<Roster>,
+    pub(crate) recorder: Recorder,
+    pub(crate) storage: Option<Storage>,
+    /// The tasks that leave service because the machine shuts down.
+    pub(crate) leaving: watch::Sender<BTreeSet<TaskId>>,
+}
+
+impl Local {
+    pub(crate) fn new(storage: Option<Storage>, clock: &dyn Clock) -> Arc<Self> {
+        Arc::new(Self {
+            assignments: Arc::default(),
+            reporter: Arc::default(),
+            roster: Mutex::new(Roster::new(clock.now())),
+            recorder: Recorder::default(),
+            storage,
+            leaving: watch::Sender::default(),
+        })
+    }
 }
 
 /// The state of the agent's session.
@@ -74,6 +109,8 @@ pub struct SessionInfo {
     pub error: String,
     /// Whether a manager has said that this node was removed from the cluster.
     pub is_removed: bool,
+    /// `None` before the first session, unless the node has booted alone.
+    pub autonomy: Option<Autonomy>,
 }
 
 impl SessionInfo {
@@ -83,8 +120,14 @@ impl SessionInfo {
         self.manager_ids.get(place)?.parse().ok()
     }
 
-    pub(crate) fn from_state(state: wire::SessionState) -> Self {
+    pub(crate) fn from_state(state: wire::SessionState, own_level: u32) -> Self {
+        let restarts = Feature::Alone.is_in(state.level.min(own_level));
         Self {
+            autonomy: Some(Autonomy {
+                restarts,
+                boots: restarts && state.boots_alone,
+                stores_secrets: state.stores_secrets,
+            }),
             connected: true,
             session_id: state.session_id,
             managers: state.managers,
@@ -118,6 +161,7 @@ pub struct AgentHandle {
     info: watch::Receiver<SessionInfo>,
     current_manager: watch::Receiver<CurrentManager>,
     pub(crate) volumes: watch::Receiver<VolumeState>,
+    pub(crate) local: Arc<Local>,
     reconnect: Arc<Mutex<CancellationToken>>,
     leave: CancellationToken,
 }
@@ -153,6 +197,7 @@ impl<E: Executor> Agent<E> {
             info: receiver,
             current_manager: manager_receiver,
             volumes: volumes.subscribe(),
+            local: Local::new(options.storage.clone(), &*options.clock),
             reconnect: Arc::default(),
             leave: CancellationToken::new(),
         };
@@ -171,8 +216,18 @@ impl<E: Executor> Agent<E> {
 
     /// Runs until shutdown. The containers keep running afterwards.
     pub async fn run(self, shutdown: CancellationToken) {
-        let reporter = Arc::new(Reporter::default());
-        let mut worker = self.start_worker(&reporter, &shutdown);
+        let recording = recorder::run(
+            Arc::clone(&self.handle.local),
+            self.options.clone(),
+            self.info.subscribe(),
+            shutdown.clone(),
+        );
+        tokio::join!(self.keep_session(&shutdown), Box::pin(recording));
+    }
+
+    async fn keep_session(&self, shutdown: &CancellationToken) {
+        let mut worker = self.start_worker(shutdown);
+        let mut stored = self.await_boot(&worker);
         // Managers that failed since the last session, in the order of their attempts.
         let mut failed: Vec<String> = Vec::new();
         let mut retry = Retry::new(self.options.entropy.clone());
@@ -180,7 +235,10 @@ impl<E: Executor> Agent<E> {
         let mut is_told = false;
         let mut is_removed = false;
         while !shutdown.is_cancelled() {
-            let until = self.session_token(&shutdown);
+            let until = self.session_token(shutdown);
+            if let Ok(boot) = stored.try_recv() {
+                self.boot(&mut worker, boot);
+            }
             let manager = self.choose_manager(&mut failed);
             let context = Context {
                 manager: &manager,
@@ -188,11 +246,11 @@ impl<E: Executor> Agent<E> {
                 executor: &self.executor,
                 worker: &mut worker,
                 slack: &mut retry.slack,
-                reporter: &reporter,
+                reporter: &self.handle.local.reporter,
                 info: &self.info,
                 current_manager: &self.current_manager,
                 until: &until,
-                shutdown: &shutdown,
+                shutdown,
                 leave: &self.handle.leave,
             };
             let ended = match (self.options.dialer)(&manager) {
@@ -223,6 +281,7 @@ impl<E: Executor> Agent<E> {
                 info.is_removed = is_removed;
             });
             if had_session {
+                self.handle.local.roster.lock().since = (self.options.clock.now(), Instant::now());
                 retry.reset();
                 failed.clear();
             }
@@ -237,18 +296,56 @@ impl<E: Executor> Agent<E> {
                 } else {
                     self.known_managers().len()
                 };
-                shutdown.run_until_cancelled(retry.pause(round)).await;
+                until.run_until_cancelled(retry.pause(round)).await;
             }
         }
 
         worker.drain().await;
     }
 
-    fn start_worker(&self, reporter: &Arc<Reporter>, shutdown: &CancellationToken) -> Worker<E> {
+    /// Interrupts the search for a manager when the node has to boot alone.
+    fn await_boot(&self, worker: &Worker<E>) -> oneshot::Receiver<Boot> {
+        let (sender, receiver) = oneshot::channel();
+        let handle = self.handle.clone();
+        let executor = Arc::clone(&self.executor);
+        let options = self.options.clone();
+        worker.spawn(async move {
+            let boot = boot::await_boot(&handle.local, &*executor, &options, handle.session());
+            if let Some(boot) = boot.await
+                && sender.send(boot).is_ok()
+                && !handle.info.borrow().connected
+            {
+                handle.reconnect();
+            }
+        });
+        receiver
+    }
+
+    fn boot(&self, worker: &mut Worker<E>, boot: Boot) {
+        let info = self.info.borrow().clone();
+        // A manager may have answered meanwhile.
+        let autonomy = info.autonomy.unwrap_or(Autonomy {
+            restarts: true,
+            boots: true,
+            stores_secrets: boot.has_secrets,
+        });
+        if info.is_removed || !autonomy.boots || self.handle.local.roster.lock().has_assignments() {
+            return;
+        }
+
+        tracing::warn!(
+            starting = boot.stopped.len(),
+            "no manager answers: this node works by its stored assignments"
+        );
+        self.info.send_modify(|info| info.autonomy = Some(autonomy));
+        worker.boot(boot);
+    }
+
+    fn start_worker(&self, shutdown: &CancellationToken) -> Worker<E> {
         let entropy = &self.options.entropy;
         let worker = Worker::new(
             Arc::clone(&self.executor),
-            Arc::clone(reporter),
+            Arc::clone(&self.handle.local),
             Arc::clone(&self.options.clock),
             entropy.clone(),
             self.info.subscribe(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner};
 use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId, VolumeId};
@@ -46,6 +46,8 @@ pub struct Changed {
     pub volumes: bool,
     /// Whether the message contained the complete assignment set.
     pub complete: bool,
+    /// Whether a stored copy would now let a container start that must not, or cut one off.
+    pub is_urgent: bool,
 }
 
 /// The reason why a message was not applied.
@@ -76,7 +78,7 @@ pub enum Unusable {
 }
 
 /// The current assignment set, updated by messages.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Assignments {
     sequence: u64,
     /// Latest store version that this node has received from any manager.
@@ -86,6 +88,10 @@ pub struct Assignments {
     contents: Contents,
     /// Whether a complete set only adds and changes items, because the manager may have lost some.
     pub(crate) keeps_missing: bool,
+    /// See [`NetworkView::lacks_keys`].
+    pub(crate) lacks_keys: bool,
+    /// Tasks of this node that cannot answer, whatever the managers have said.
+    out_of_service: BTreeSet<TaskId>,
 }
 
 impl Assignments {
@@ -113,6 +119,7 @@ impl Assignments {
         self.sequence = message.sequence;
         let mut changed = Changed {
             complete: message.complete,
+            is_urgent: message.complete,
             ..Changed::default()
         };
         let mut removed = message.remove;
@@ -130,6 +137,7 @@ impl Assignments {
             } else if !Flaw::StaleEndpoints.is_planted() {
                 self.contents = Contents::default();
             }
+            self.lacks_keys = false;
             changed.networks = true;
         }
 
@@ -148,6 +156,7 @@ impl Assignments {
             return;
         }
 
+        changed.is_urgent |= matches!(key, AssignmentKey::Attachment(_));
         match key {
             AssignmentKey::Task(id) => changed.gone.push(id),
             AssignmentKey::Volume(_) => changed.volumes = true,
@@ -167,6 +176,12 @@ impl Assignments {
             return;
         }
 
+        changed.is_urgent |= match &item {
+            AssignmentItem::Task(task) => self
+                .task(task.id)
+                .is_some_and(|known| known.restraint != task.restraint),
+            item => matches!(item, AssignmentItem::Attachment(_)),
+        };
         match key {
             AssignmentKey::Task(id) => changed.tasks.push(id),
             AssignmentKey::Volume(_) => changed.volumes = true,
@@ -179,6 +194,20 @@ impl Assignments {
         }
 
         self.items.insert(key, item);
+    }
+
+    /// Returns whether this is a change.
+    pub(crate) fn set_out_of_service(&mut self, task: TaskId, is_out: bool) -> bool {
+        match is_out {
+            true => self.out_of_service.insert(task),
+            false => self.out_of_service.remove(&task),
+        }
+    }
+
+    pub(crate) fn into_items(self) -> Vec<AssignmentItem> {
+        let mut items = Vec::from_iter(self.items.into_values());
+        self.contents.add_to(&mut items);
+        items
     }
 
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
@@ -242,6 +271,7 @@ impl Assignments {
     pub fn network_view(&self) -> NetworkView {
         let mut view = NetworkView {
             published: self.contents.published.clone(),
+            lacks_keys: self.lacks_keys,
             ..NetworkView::default()
         };
         for item in self.items.values() {
@@ -263,6 +293,16 @@ impl Assignments {
             }
         }
 
+        for task in self.out_of_service.iter().filter_map(|id| self.task(*id)) {
+            let owner = EndpointOwner::Task(task.id);
+            for attachment in &task.networks {
+                if let Some(network) = view.networks.get_mut(&attachment.network)
+                    && let Some(endpoint) = network.endpoints.get_mut(&owner)
+                {
+                    Arc::make_mut(endpoint).serving = false;
+                }
+            }
+        }
         view
     }
 }

@@ -8,7 +8,7 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentKey, NetworkRecord};
 use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::id::NetworkId;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Contents {
     /// The records in these values are empty, because contents may arrive before their network.
     networks: BTreeMap<NetworkId, ClusterNetwork>,
@@ -74,6 +74,18 @@ impl Contents {
             self.networks.remove(&id);
         }
         existed
+    }
+
+    pub(crate) fn add_to(&self, items: &mut Vec<AssignmentItem>) {
+        for network in self.networks.values() {
+            let endpoints = network.endpoints.values().map(|one| (**one).clone());
+            items.extend(endpoints.map(AssignmentItem::Endpoint));
+            let services = network.services.values().map(|one| (**one).clone());
+            items.extend(services.map(AssignmentItem::Service));
+            items.extend(network.peers.values().copied().map(AssignmentItem::Peer));
+        }
+        let published = self.published.values().map(|one| (**one).clone());
+        items.extend(published.map(AssignmentItem::Published));
     }
 
     pub(crate) fn clear_endpoints(&mut self) {

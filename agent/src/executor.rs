@@ -176,6 +176,16 @@ pub trait Controller: Send + 'static {
     /// Starts the container.
     fn start(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 
+    /// Starts the container again after its exit or a reboot, with its addresses, secrets and configs. Creates it if it
+    /// is lost, but fetches no image.
+    fn restart(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
+
+    /// Returns whether other machines can reach data of the task: it mounts the volume of a plugin or a shared file
+    /// system, or binds a writable folder of a network file system.
+    fn shares_data(&mut self) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+
     /// Waits until the container is healthy. Returns at once if the container has no health check.
     /// Returns the reason if it will never be healthy. The caller may drop the future.
     fn healthy(&mut self) -> impl Future<Output = Result<Option<End>, Failure>> + Send {

@@ -3,12 +3,17 @@
 //! ## Design notes
 //! The state machine is level-triggered: [`Life::next`] depends only on the actual and the desired
 //! state. States only move forward. An operation that changes the engine is always completed before
-//! the next one is selected. `Fetch`, `Healthy`, `Wait`, `Delay` and `Idle` can be dropped at any time, which happens
-//! when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
+//! the next one is selected. `Fetch`, `Healthy`, `Wait`, `Delay`, `Hold` and `Idle` can be dropped at any time, which
+//! happens when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
+//!
+//! While the node has no session, the end of a running task is *held*: the task stays `RUNNING`, and nothing is
+//! reported. If a session comes first, the end takes effect. Otherwise the same container starts again. An end that
+//! has taken effect is never taken back, because the managers may have heard of it.
 
 use shoal_proto::cause::{Cause, UNHEALTHY};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::ContainerStatus;
+use shoal_proto::spec::RestartCondition;
 use shoal_proto::task_state::TaskState;
 
 use crate::executor::{Exit, Observed};
@@ -29,6 +34,9 @@ pub enum Operation {
     /// Let the container run until its stop delay has passed.
     Delay,
     Shutdown,
+    /// Wait until the restart delay has passed.
+    Hold,
+    Restart,
     /// Wait until the desired state changes.
     Idle,
 }
@@ -38,7 +46,7 @@ impl Operation {
     pub fn is_waiting(self) -> bool {
         matches!(
             self,
-            Self::Fetch | Self::Healthy | Self::Wait | Self::Delay | Self::Idle
+            Self::Fetch | Self::Healthy | Self::Wait | Self::Delay | Self::Hold | Self::Idle
         )
     }
 }
@@ -57,6 +65,9 @@ pub enum Outcome {
     Listens,
     /// The stop delay has passed, or the container cannot serve any more.
     Delayed,
+    /// The restart delay has passed.
+    Due,
+    Restarted(ContainerStatus),
     /// The container has exited, but its last bytes are still under way.
     Delivering(ContainerStatus),
     Exited(Exit),
@@ -91,6 +102,22 @@ pub struct Life {
     pub cause: Option<Cause>,
     /// See `TaskStatus::is_interrupted`.
     pub is_interrupted: bool,
+    /// The ends that are held at the moment.
+    pub restart: RestartCondition,
+    /// Whether the container is known to have run, with no end reported. The state of the cluster does not show that.
+    pub has_run: bool,
+    /// See `TaskStatus::restarts`.
+    pub restarts: u32,
+    /// `None` unless the running task is being restarted in place.
+    revival: Option<Revival>,
+}
+
+/// The steps of a restart in place. The first two have the state in which the task has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Revival {
+    Held(TaskState),
+    Due(TaskState),
+    Started,
 }
 
 impl Life {
@@ -120,6 +147,41 @@ impl Life {
             unstarted: false,
             cause: None,
             is_interrupted: false,
+            restart: RestartCondition::None,
+            has_run: false,
+            restarts: 0,
+            revival: None,
+        }
+    }
+
+    /// Returns whether the task has ended, and the managers must not hear of it.
+    pub fn is_held(&self) -> bool {
+        matches!(self.revival, Some(Revival::Held(_) | Revival::Due(_)))
+    }
+
+    /// Returns whether the task is being restarted in place, and is not ready yet.
+    pub fn is_reviving(&self) -> bool {
+        self.revival.is_some()
+    }
+
+    fn holds(&self, end: TaskState) -> bool {
+        let is_replaced = match self.restart {
+            RestartCondition::None => false,
+            RestartCondition::OnFailure => end != TaskState::Complete,
+            RestartCondition::Any => true,
+        };
+        is_replaced && self.has_run && self.desired <= TaskState::Running
+    }
+
+    /// Lets a held end take effect unless it can still be held. Returns whether the task has ended by this call.
+    pub fn release(&mut self) -> bool {
+        match self.revival {
+            Some(Revival::Held(end) | Revival::Due(end)) if !self.holds(end) => {
+                self.revival = None;
+                self.state = end;
+                true
+            }
+            _ => false,
         }
     }
 
@@ -136,6 +198,11 @@ impl Life {
         if !self.observed {
             return Operation::Observe;
         }
+        match self.revival {
+            Some(Revival::Held(_)) => return Operation::Hold,
+            Some(Revival::Due(_)) => return Operation::Restart,
+            Some(Revival::Started) | None => {}
+        }
         if self.has_stop_delay && !self.is_delay_over && !self.is_unhealthy() {
             return Operation::Delay;
         }
@@ -148,6 +215,7 @@ impl Life {
             TaskState::Ready => Operation::Start,
             TaskState::Starting if self.unstarted => Operation::Start,
             TaskState::Starting => Operation::Healthy,
+            TaskState::Running if self.is_reviving() => Operation::Healthy,
             TaskState::Running => Operation::Wait,
             _ if !self.fetched => Operation::Fetch,
             _ => Operation::Prepare,
@@ -174,6 +242,21 @@ impl Life {
 
     /// Records the result of an operation. Returns whether the task's status has to be reported.
     pub fn finish(&mut self, operation: Operation, outcome: Outcome) -> bool {
+        let was_running = self.state == TaskState::Running;
+        let is_news = self.advance(operation, outcome);
+        if !was_running || !self.state.is_terminal() {
+            self.has_run |= self.state == TaskState::Running && self.observed;
+            return is_news;
+        }
+
+        self.revival = self.holds(self.state).then_some(Revival::Held(self.state));
+        if self.is_held() {
+            self.state = TaskState::Running;
+        }
+        !self.is_held()
+    }
+
+    fn advance(&mut self, operation: Operation, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Observed(observed) => self.observed(observed),
             Outcome::Fetched => {
@@ -195,7 +278,16 @@ impl Life {
                 self.container = Some(container);
                 self.failed(operation, &failure)
             }
-            Outcome::Healthy => self.enter(TaskState::Running, "started"),
+            Outcome::Healthy => {
+                self.revival.take().is_some() || self.enter(TaskState::Running, "started")
+            }
+            Outcome::Due => {
+                if let Some(Revival::Held(end)) = self.revival {
+                    self.revival = Some(Revival::Due(end));
+                }
+                false
+            }
+            Outcome::Restarted(container) => self.restarted(container),
             Outcome::Listens => true,
             Outcome::Delayed => {
                 self.is_delay_over = true;
@@ -225,6 +317,18 @@ impl Life {
             }
             Outcome::Failed(failure) => self.failed(operation, &failure),
         }
+    }
+
+    fn restarted(&mut self, container: ContainerStatus) -> bool {
+        // The end of a machine is no failure of its program.
+        let is_counted = !std::mem::take(&mut self.is_interrupted);
+        self.restarts = self.restarts.saturating_add(is_counted.into());
+        self.revival = Some(Revival::Started);
+        self.container = Some(container);
+        self.cause = None;
+        self.error.clear();
+        "restarted without a manager".clone_into(&mut self.message);
+        true
     }
 
     fn observed(&mut self, observed: Observed) -> bool {
@@ -299,8 +403,10 @@ impl Life {
             Operation::Fetch | Operation::Prepare | Operation::Idle => {
                 self.enter(TaskState::Rejected, "preparing")
             }
-            Operation::Start => self.enter(TaskState::Failed, "starting"),
-            Operation::Healthy | Operation::Wait => self.enter(TaskState::Failed, "failed"),
+            Operation::Start | Operation::Restart => self.enter(TaskState::Failed, "starting"),
+            Operation::Healthy | Operation::Wait | Operation::Hold => {
+                self.enter(TaskState::Failed, "failed")
+            }
         }
     }
 

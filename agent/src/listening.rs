@@ -58,6 +58,15 @@ impl Listening {
         }
     }
 
+    /// Begins with a restarted container. It is awaited if the former run has listened.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.is_expected(), self.session.clone());
+    }
+
+    pub(crate) fn is_expected(&self) -> bool {
+        self.is_awaited || self.is_seen()
+    }
+
     pub(crate) fn is_seen(&self) -> bool {
         self.listens == Some(true)
     }

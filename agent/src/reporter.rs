@@ -52,6 +52,11 @@ impl Reporter {
         self.changed.notified().await;
     }
 
+    /// Returns whether the managers have confirmed all statuses.
+    pub fn is_empty(&self) -> bool {
+        self.pending.lock().entries.is_empty()
+    }
+
     /// Returns whether one of the waiting statuses has to be sent at once.
     pub fn is_urgent(&self) -> bool {
         self.pending.lock().urgent

@@ -184,7 +184,7 @@ pub(crate) async fn run<E: Executor>(
                         heartbeats.follow(&state);
                         follow_differences(context.worker, &sender, state.managers_differ).await?;
                         context.log_return();
-                        context.info.send_replace(SessionInfo::from_state(state));
+                        context.info.send_replace(SessionInfo::from_state(state, context.options.level));
                     }
                     Some(FromManager::Assignments(bytes)) => {
                         apply(context.worker, &sender, codec::decode(&bytes)?).await?;

@@ -1,9 +1,9 @@
 //! The actor of an assigned task. It executes the operations that [`crate::life`] selects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -11,29 +11,33 @@ use shoal_proto::cause::Cause;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::spec::RestartCondition;
 use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::SessionInfo;
-use crate::assignments::Assignments;
+use crate::agent::{Local, SessionInfo};
+use crate::alone::LoneState;
+use crate::alone::recorder::Haste;
+use crate::alone::roster::{Run, Standing};
 use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
 use crate::listening::Listening;
-use crate::reporter::Reporter;
+use crate::restart_delay::RestartDelay;
 use crate::volumes::gate;
 use crate::volumes::state::VolumeState;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
-    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) local: Arc<Local>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Entropy,
     pub(crate) shutdown: CancellationToken,
+    /// Generation of the latest network state.
+    pub(crate) wanted_networks: watch::Sender<u64>,
     /// Generation of the network state that was applied last.
     pub(crate) networks: watch::Receiver<u64>,
-    pub(crate) assignments: Arc<Mutex<Assignments>>,
     pub(crate) session: watch::Receiver<SessionInfo>,
     pub(crate) volumes: watch::Sender<VolumeState>,
 }
@@ -45,7 +49,7 @@ impl Shared {
     }
 
     fn is_wanted(&self, task: TaskId) -> bool {
-        let assignments = self.assignments.lock();
+        let assignments = self.local.assignments.lock();
         let task = assignments.task(task);
         task.is_some_and(|task| task.desired_state <= TaskState::Running)
     }
@@ -63,135 +67,402 @@ pub(crate) struct Wanted {
     pub(crate) believed: TaskState,
     /// End of the stop delay; `None` unless the task has to stop with one.
     pub(crate) stop_at: Option<Instant>,
+    /// See [`Task::restart_in_place`].
+    pub(crate) restart: RestartCondition,
 }
 
-/// Runs a task until the cluster deletes it or the agent stops. The containers keep running after
-/// the agent stopped.
-pub(crate) async fn run<C: Controller>(
-    task: Arc<Task>,
-    mut controller: C,
-    need: u64,
-    mut wanted: watch::Receiver<Wanted>,
-    shared: Shared,
-) {
-    let mut networks = shared.networks.clone();
-    let mut life = first_life(&task, wanted.borrow().desired);
-    let mut listening = Listening::new(task.awaits_port, shared.session.clone());
-    let mut retry = shared.backoff();
-    let mut is_reported = false;
-    loop {
-        let now_wanted = *wanted.borrow_and_update();
-        life.desired = if now_wanted.forgotten {
-            TaskState::Remove
-        } else {
-            now_wanted.desired
-        };
-        let stop_at = now_wanted.stop_at.filter(|_| !now_wanted.forgotten);
-        life.has_stop_delay = stop_at.is_some();
-        if now_wanted.forgotten && life.state.is_terminal() {
-            remove(&mut controller, task.id, &shared).await;
-            return;
-        }
-        // After the restore of a backup, the cluster knows even less than this actor was told at its start.
-        let is_unknown = !std::mem::take(&mut is_reported) && now_wanted.believed < life.state;
-        let operation = life.next();
-        if life.begin(operation) || is_unknown {
-            report(&life, &controller, &listening, task.id, &shared);
-        }
+/// Everything that can make an actor drop a wait.
+struct Inputs {
+    wanted: watch::Receiver<Wanted>,
+    leaving: watch::Receiver<BTreeSet<TaskId>>,
+    session: watch::Receiver<SessionInfo>,
+    shutdown: CancellationToken,
+}
 
-        // If the desired state changes during this wait, the loop selects a new operation.
-        if matches!(operation, Operation::Prepare | Operation::Start) {
-            let is_possible = async {
-                drop(networks.wait_for(|applied| *applied >= need).await);
-                if operation == Operation::Start {
-                    controller
-                        .await_predecessors(&|other| shared.is_wanted(other))
-                        .await;
-                }
-                await_volumes(&mut life, &mut controller, &listening, task.id, &shared).await;
-            };
-            tokio::select! {
-                biased;
-                () = shared.shutdown.cancelled() => return,
-                () = is_possible => {}
-                changed = wanted.changed() => match changed {
-                    Ok(()) => continue,
-                    Err(_) => return,
-                },
-            }
-        }
-
-        life.wait_reason = None;
-        let work = carry_out(operation, &life, stop_at, &mut listening, &mut controller);
-        let outcome = tokio::select! {
+impl Inputs {
+    /// Waits for a change. Returns false if the agent stops.
+    async fn changed(&mut self, is_held: bool) -> bool {
+        tokio::select! {
             biased;
-            () = shared.shutdown.cancelled(), if operation.is_waiting() => return,
-            changed = wanted.changed(), if operation.is_waiting() => match changed {
-                Ok(()) => continue,
-                Err(_) => return,
-            },
-            outcome = work => outcome,
+            () = self.shutdown.cancelled() => false,
+            changed = self.wanted.changed() => changed.is_ok(),
+            Ok(()) = self.leaving.changed() => true,
+            true = async { self.session.wait_for(|info| info.connected).await.is_ok() }, if is_held => true,
+        }
+    }
+}
+
+pub(crate) struct Actor<C> {
+    task: Arc<Task>,
+    controller: C,
+    life: Life,
+    listening: Listening,
+    delay: RestartDelay,
+    wanted: Wanted,
+    is_leaving: bool,
+    /// Whether the status has to be reported once the container is observed, even if the state stays.
+    is_outdated: bool,
+    /// `None` until the task has run.
+    shares_data: Option<bool>,
+    /// The last entry in the roster, and whether the task was out of service then.
+    published: Option<(Standing, bool)>,
+    shared: Shared,
+}
+
+impl<C: Controller> Actor<C> {
+    /// `stored` is `None` unless the task comes from the node's disk.
+    pub(crate) fn new(
+        task: Arc<Task>,
+        controller: C,
+        wanted: Wanted,
+        stored: Option<Run>,
+        shared: Shared,
+    ) -> Self {
+        let mut life = first_life(&task, wanted.desired);
+        life.has_run = stored.is_some();
+        Self {
+            life,
+            listening: Listening::new(task.awaits_port, shared.session.clone()),
+            delay: RestartDelay::new(&task, stored.is_some()),
+            wanted,
+            is_leaving: false,
+            is_outdated: stored.is_some() || task.status.is_leaving,
+            shares_data: stored.map(|run| run.shares_data),
+            published: None,
+            controller,
+            task,
+            shared,
+        }
+    }
+
+    /// Runs the task until the cluster deletes it or the agent stops. The container keeps running after the agent
+    /// stopped. `need` is the generation of the network state that the container needs.
+    pub(crate) async fn run(mut self, need: u64, wanted: watch::Receiver<Wanted>) {
+        let mut inputs = Inputs {
+            wanted,
+            leaving: self.shared.local.leaving.subscribe(),
+            session: self.shared.session.clone(),
+            shutdown: self.shared.shutdown.clone(),
         };
-        let failed = matches!(outcome, Outcome::Failed(_));
-        let before = life.state;
-        if life.finish(operation, outcome) {
-            report(&life, &controller, &listening, task.id, &shared);
-            log_failure(&task, before, &life);
-            is_reported = !failed;
+        let mut retry = self.shared.backoff();
+        let mut is_reported = false;
+        while !self.shared.shutdown.is_cancelled() {
+            let is_news = self.follow(&mut inputs);
+            if self.wanted.forgotten && self.life.state.is_terminal() {
+                return self.remove().await;
+            }
+            // After the restore of a backup, the cluster knows even less than this actor was told at its start.
+            let is_unknown =
+                !std::mem::take(&mut is_reported) && self.wanted.believed < self.life.state;
+            let operation = self.life.next();
+            let has_begun = self.life.begin(operation);
+            self.publish(is_news || has_begun || is_unknown).await;
+
+            // If an input changes during a wait, the loop selects a new operation.
+            let is_held = self.life.is_held();
+            let has_waited = self.await_turn(operation, need, &mut inputs).await;
+            let outcome = match has_waited {
+                Ok(()) => tokio::select! {
+                    biased;
+                    goes_on = inputs.changed(is_held), if operation.is_waiting() => Err(goes_on),
+                    outcome = self.carry_out(operation) => Ok(outcome),
+                },
+                Err(goes_on) => Err(goes_on),
+            };
+            let outcome = match outcome {
+                Ok(outcome) => outcome,
+                Err(true) => continue,
+                Err(false) => return,
+            };
+
+            let failed = matches!(outcome, Outcome::Failed(_));
+            is_reported = self.finish(operation, outcome).await && !failed;
+            if failed && !self.life.state.is_terminal() && !self.life.is_held() {
+                tracing::warn!(
+                    task = %self.task.id,
+                    ?operation,
+                    error = self.life.error,
+                    "a task operation failed; trying again"
+                );
+                tokio::time::sleep(retry.next_delay()).await;
+            } else {
+                retry.reset();
+            }
         }
-        if failed && !life.state.is_terminal() {
+    }
+
+    /// Passes the inputs to the state machine. Returns whether the status has changed.
+    fn follow(&mut self, inputs: &mut Inputs) -> bool {
+        self.wanted = *inputs.wanted.borrow_and_update();
+        self.life.desired = match self.wanted.forgotten {
+            true => TaskState::Remove,
+            false => self.wanted.desired,
+        };
+        self.life.has_stop_delay = self.wanted.stop_at.is_some() && !self.wanted.forgotten;
+        self.life.wait_reason = None;
+        self.follow_session();
+
+        let is_leaving = inputs.leaving.borrow_and_update().contains(&self.task.id);
+        let has_left = std::mem::replace(&mut self.is_leaving, is_leaving) != is_leaving;
+        self.life.release() || has_left
+    }
+
+    fn follow_session(&mut self) {
+        let info = self.shared.session.borrow();
+        let is_alone = !info.connected && info.autonomy.is_some_and(|autonomy| autonomy.restarts);
+        self.life.restart = match is_alone {
+            true => self.wanted.restart,
+            false => RestartCondition::None,
+        };
+    }
+
+    /// Records and publishes the result of an operation. Returns whether it was news.
+    async fn finish(&mut self, operation: Operation, outcome: Outcome) -> bool {
+        self.follow_session();
+        let is_news = self.life.finish(operation, outcome);
+        let life = &self.life;
+        if life.next() == Operation::Hold {
+            let delay = self.delay.begin();
+            let task = self.task.name();
             tracing::warn!(
-                task = %task.id,
-                ?operation,
+                task,
                 error = life.error,
-                "a task operation failed; trying again"
+                ?delay,
+                "a task has ended while this node has no manager; will restart it"
             );
-            tokio::time::sleep(retry.next_delay()).await;
-        } else {
-            retry.reset();
+        } else if is_news && matches!(life.state, TaskState::Failed | TaskState::Rejected) {
+            // The managers keep only the last few tasks of a slot.
+            tracing::warn!(
+                task = self.task.name(),
+                error = life.error,
+                "a task has failed"
+            );
         }
-        if shared.shutdown.is_cancelled() {
+
+        let is_news = std::mem::take(&mut self.is_outdated) || is_news;
+        self.publish(is_news).await;
+        if self.life.has_run && self.shares_data.is_none() {
+            self.shares_data = Some(self.controller.shares_data().await);
+        }
+        is_news
+    }
+
+    /// Waits until the container has everything that an operation needs. Fails with the result of `Inputs::changed`.
+    async fn await_turn(
+        &mut self,
+        operation: Operation,
+        need: u64,
+        inputs: &mut Inputs,
+    ) -> Result<(), bool> {
+        let starts = matches!(operation, Operation::Start | Operation::Restart);
+        if !starts && operation != Operation::Prepare {
+            return Ok(());
+        }
+
+        let is_held = self.life.is_held();
+        let is_possible = async {
+            drop(
+                self.shared
+                    .networks
+                    .wait_for(|applied| *applied >= need)
+                    .await,
+            );
+            if starts {
+                let is_wanted = |other| self.shared.is_wanted(other);
+                self.controller.await_predecessors(&is_wanted).await;
+            }
+            self.await_volumes().await;
+            self.life.wait_reason = None;
+        };
+        tokio::select! {
+            biased;
+            goes_on = inputs.changed(is_held) => Err(goes_on),
+            () = is_possible => Ok(()),
+        }
+    }
+
+    /// Waits for the current copies of the task's volumes, and reports each new reason.
+    async fn await_volumes(&mut self) {
+        let mut changes = self.shared.volumes.subscribe();
+        let names = self.controller.volume_names();
+        loop {
+            let verdict = gate::check(&changes.borrow_and_update(), &names);
+            match verdict {
+                // The worker may not have told this actor yet that its task has gone together with a record.
+                Ok(()) if self.shared.is_wanted(self.task.id) => return,
+                Err(reason @ Some(_)) if reason != self.life.wait_reason => {
+                    self.life.wait_reason = reason;
+                    self.report();
+                }
+                _ => {}
+            }
+            // `shared` keeps the channel open.
+            let _ = changes.changed().await;
+        }
+    }
+
+    async fn carry_out(&mut self, operation: Operation) -> Outcome {
+        let controller = &mut self.controller;
+        let ended = |end| match end {
+            End::Exited(exit) => Outcome::Exited(exit),
+            End::Delivering(container) => Outcome::Delivering(container),
+            End::Unhealthy => Outcome::Unhealthy,
+        };
+        let result = match operation {
+            Operation::Observe => controller.observe().await.map(Outcome::Observed),
+            Operation::Fetch => controller.fetch().await.map(|()| Outcome::Fetched),
+            Operation::Prepare => controller.prepare().await.map(Outcome::Prepared),
+            Operation::Start => start(controller).await,
+            Operation::Healthy => {
+                let end = self.listening.until_ready(controller).await;
+                end.map(|end| end.map_or(Outcome::Healthy, ended))
+            }
+            Operation::Wait => {
+                let end = self.listening.watch(controller).await;
+                end.map(|end| end.map_or(Outcome::Listens, ended))
+            }
+            Operation::Delay => {
+                // The stop that follows finds out how the container has fared.
+                let stop_at = self.wanted.stop_at.unwrap_or_else(Instant::now);
+                drop(timeout_at(stop_at, controller.wait()).await);
+                Ok(Outcome::Delayed)
+            }
+            Operation::Shutdown => controller.shutdown().await.map(Outcome::Stopped),
+            Operation::Hold => {
+                sleep_until(self.delay.end()).await;
+                Ok(Outcome::Due)
+            }
+            Operation::Restart => {
+                self.listening.reset();
+                controller.restart().await.map(Outcome::Restarted)
+            }
+            Operation::Idle => {
+                if self.life.state.is_terminal() {
+                    controller.keep_stopped().await;
+                }
+                std::future::pending().await
+            }
+        };
+        result.unwrap_or_else(Outcome::Failed)
+    }
+
+    fn standing(&self) -> Standing {
+        let life = &self.life;
+        let state = match life.state {
+            TaskState::Running if life.is_reviving() => LoneState::Starting,
+            TaskState::Running => LoneState::Running,
+            state if !state.is_terminal() => LoneState::Starting,
+            _ if life.error.is_empty() => LoneState::Down("it has ended".to_owned()),
+            _ => LoneState::Down(life.error.clone()),
+        };
+        let may_restart = life.state == TaskState::Running
+            && life.desired <= TaskState::Running
+            && self.wanted.restart != RestartCondition::None;
+        let run = self.shares_data.map(|shares_data| Run {
+            listens: self.listening.is_expected(),
+            shares_data,
+        });
+        Standing {
+            state,
+            restarts: life.restarts,
+            run: run.filter(|_| may_restart),
+        }
+    }
+
+    /// Tells the node's networks, its disk, and then the managers. When this returns, a task that has ended or has to
+    /// stop can no longer boot.
+    async fn publish(&mut self, is_news: bool) {
+        if self.life.next() == Operation::Observe {
+            if is_news {
+                self.report();
+            }
             return;
         }
-    }
-}
 
-/// Waits for the current copies of the task's volumes, and reports each new reason.
-async fn await_volumes<C: Controller>(
-    life: &mut Life,
-    controller: &mut C,
-    listening: &Listening,
-    task: TaskId,
-    shared: &Shared,
-) {
-    let mut changes = shared.volumes.subscribe();
-    let names = controller.volume_names();
-    loop {
-        let verdict = gate::check(&changes.borrow_and_update(), &names);
-        match verdict {
-            // The worker may not have told this actor yet that its task has gone together with a record.
-            Ok(()) if shared.is_wanted(task) => return,
-            Err(reason @ Some(_)) if reason != life.wait_reason => {
-                life.wait_reason = reason;
-                report(life, controller, listening, task, shared);
-            }
-            _ => {}
+        let id = self.task.id;
+        let local = Arc::clone(&self.shared.local);
+        let before = self.published.take();
+        let was_out = before.as_ref().map(|(_, is_out)| *is_out);
+        let is_out = match self.life.state.is_terminal() {
+            true => was_out == Some(true) || !self.shared.session.borrow().connected,
+            false => self.is_out_of_service() || self.life.is_unhealthy(),
+        };
+        if was_out != Some(is_out) && local.assignments.lock().set_out_of_service(id, is_out) {
+            self.shared
+                .wanted_networks
+                .send_modify(|latest| *latest += 1);
         }
-        // `shared` keeps the channel open.
-        let _ = changes.changed().await;
-    }
-}
 
-/// Logs why a task has just failed. The managers keep only the last few tasks of a slot.
-fn log_failure(task: &Task, before: TaskState, life: &Life) {
-    if !before.is_terminal() && matches!(life.state, TaskState::Failed | TaskState::Rejected) {
-        tracing::warn!(task = task.name(), error = life.error, "a task has failed");
+        let standing = self.standing();
+        if before.is_none_or(|(former, _)| former != standing) {
+            local.roster.lock().tasks.insert(id, standing.clone());
+            if standing.run.is_some() {
+                local.recorder.note(Haste::Soon);
+            }
+        }
+        // A starting task does not wait for the disk.
+        if self.life.state.is_terminal() || self.life.desired > TaskState::Running {
+            local.unmark(id).await;
+        }
+        self.published = Some((standing, is_out));
+        if is_news {
+            self.report();
+        }
+    }
+
+    fn is_out_of_service(&self) -> bool {
+        !self.life.state.is_terminal() && (self.is_leaving || self.life.is_reviving())
+    }
+
+    fn report(&self) {
+        let life = &self.life;
+        if life.is_held() {
+            return;
+        }
+
+        let status = TaskStatus {
+            state: life.state,
+            timestamp: self.shared.clock.now(),
+            message: life.message.clone(),
+            error: life.wait_reason.as_ref().unwrap_or(&life.error).clone(),
+            container: life.container.clone(),
+            ports: self.controller.ports(),
+            listens: self.listening.is_seen(),
+            cause: life.cause,
+            is_interrupted: life.is_interrupted,
+            has_shared_volumes: self.controller.has_shared_volumes(),
+            shared_mounts: self.controller.shared_mounts(),
+            restarts: life.restarts,
+            is_leaving: self.is_out_of_service(),
+            ..TaskStatus::default()
+        };
+
+        // A state lasts if the next operation is `Wait` or `Idle`. Other components wait for such a
+        // state, so it is reported at once. All other states are only displayed to users, so their
+        // report may be delayed.
+        let passing =
+            !life.is_unhealthy() && !matches!(life.next(), Operation::Wait | Operation::Idle);
+        let reporter = &self.shared.local.reporter;
+        reporter.report(self.task.id, status, passing);
+    }
+
+    async fn remove(mut self) {
+        let id = self.task.id;
+        let local = &self.shared.local;
+        local.roster.lock().tasks.remove(&id);
+        local.assignments.lock().set_out_of_service(id, false);
+        local.unmark(id).await;
+        local.reporter.forget(id);
+
+        let mut removal = Removal::new(id, &self.shared);
+        while removal.is_repeated(self.controller.remove().await).await {}
     }
 }
 
 /// Returns the life of a task as the cluster knows it.
 fn first_life(task: &Task, desired: TaskState) -> Life {
     let mut life = Life::assigned(task.status.state, desired, task.status.container.clone());
+    life.restarts = task.status.restarts;
     if life.state.is_terminal() {
         life.error.clone_from(&task.status.error);
         life.cause = task.status.cause;
@@ -207,48 +478,6 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
     life
 }
 
-async fn carry_out<C: Controller>(
-    operation: Operation,
-    life: &Life,
-    stop_at: Option<Instant>,
-    listening: &mut Listening,
-    controller: &mut C,
-) -> Outcome {
-    let ended = |end| match end {
-        End::Exited(exit) => Outcome::Exited(exit),
-        End::Delivering(container) => Outcome::Delivering(container),
-        End::Unhealthy => Outcome::Unhealthy,
-    };
-    let result = match operation {
-        Operation::Observe => controller.observe().await.map(Outcome::Observed),
-        Operation::Fetch => controller.fetch().await.map(|()| Outcome::Fetched),
-        Operation::Prepare => controller.prepare().await.map(Outcome::Prepared),
-        Operation::Start => start(controller).await,
-        Operation::Healthy => {
-            let end = listening.until_ready(controller).await;
-            end.map(|end| end.map_or(Outcome::Healthy, ended))
-        }
-        Operation::Wait => {
-            let end = listening.watch(controller).await;
-            end.map(|end| end.map_or(Outcome::Listens, ended))
-        }
-        Operation::Delay => {
-            // The stop that follows finds out how the container has fared.
-            let stop_at = stop_at.unwrap_or_else(Instant::now);
-            drop(timeout_at(stop_at, controller.wait()).await);
-            Ok(Outcome::Delayed)
-        }
-        Operation::Shutdown => controller.shutdown().await.map(Outcome::Stopped),
-        Operation::Idle => {
-            if life.state.is_terminal() {
-                controller.keep_stopped().await;
-            }
-            std::future::pending().await
-        }
-    };
-    result.unwrap_or_else(Outcome::Failed)
-}
-
 async fn start<C: Controller>(controller: &mut C) -> Result<Outcome, Failure> {
     let failure = match controller.start().await {
         Ok(container) => return Ok(Outcome::Started(container)),
@@ -259,12 +488,6 @@ async fn start<C: Controller>(controller: &mut C) -> Result<Outcome, Failure> {
         Ok(Observed::Created(container)) => Ok(Outcome::Unstarted(failure, container)),
         _ => Err(failure),
     }
-}
-
-async fn remove<C: Controller>(controller: &mut C, task: TaskId, shared: &Shared) {
-    shared.reporter.forget(task);
-    let mut removal = Removal::new(task, shared);
-    while removal.is_repeated(controller.remove().await).await {}
 }
 
 /// The attempts to remove a task's container. They go on until the agent ends: other tasks may wait for its address.
@@ -299,33 +522,4 @@ impl<'a> Removal<'a> {
             .await
             .is_some()
     }
-}
-
-fn report<C: Controller>(
-    life: &Life,
-    controller: &C,
-    listening: &Listening,
-    task: TaskId,
-    shared: &Shared,
-) {
-    let status = TaskStatus {
-        state: life.state,
-        timestamp: shared.clock.now(),
-        message: life.message.clone(),
-        error: life.wait_reason.as_ref().unwrap_or(&life.error).clone(),
-        container: life.container.clone(),
-        ports: controller.ports(),
-        listens: listening.is_seen(),
-        cause: life.cause,
-        is_interrupted: life.is_interrupted,
-        has_shared_volumes: controller.has_shared_volumes(),
-        shared_mounts: controller.shared_mounts(),
-        ..TaskStatus::default()
-    };
-
-    // A state lasts if the next operation is `Wait` or `Idle`. Other components wait for such a
-    // state, so it is reported at once. All other states are only displayed to users, so their
-    // report may be delayed.
-    let passing = !life.is_unhealthy() && !matches!(life.next(), Operation::Wait | Operation::Idle);
-    shared.reporter.report(task, status, passing);
 }

@@ -1,11 +1,10 @@
 //! Keeps an actor for each assigned task, and passes the assigned state of the networks to the
 //! engine.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -19,12 +18,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::SessionInfo;
-use crate::assignments::{Assignments, Changed, Unusable};
+use crate::agent::{Local, SessionInfo};
+use crate::alone::boot::Boot;
+use crate::alone::recorder::Haste;
+use crate::alone::roster::Standing;
+use crate::alone::{Basis, LoneState};
+use crate::assignments::{Changed, Unusable};
 use crate::executor::Executor;
 use crate::networks::{self, Since};
-use crate::reporter::Reporter;
-use crate::task::{self, Removal, Shared, Wanted};
+use crate::task::{Actor, Removal, Shared, Wanted};
 use crate::volumes::state::{Orders, VolumeState};
 
 /// Maximum time that a stopping agent waits for the actors of its tasks to end. The recovery of a cluster
@@ -33,9 +35,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct Worker<E: Executor> {
     executor: Arc<E>,
-    assignments: Arc<Mutex<Assignments>>,
-    /// Generation of the latest network state.
-    networks: watch::Sender<u64>,
+    local: Arc<Local>,
     networks_since: Since,
     actors: HashMap<TaskId, watch::Sender<Wanted>>,
     tracker: TaskTracker,
@@ -49,14 +49,13 @@ impl<E: Executor> Worker<E> {
     /// Creates a worker and starts its network loop.
     pub(crate) fn new(
         executor: Arc<E>,
-        reporter: Arc<Reporter>,
+        local: Arc<Local>,
         clock: Arc<dyn Clock>,
         entropy: Entropy,
         session: watch::Receiver<SessionInfo>,
         volumes: watch::Sender<VolumeState>,
         shutdown: CancellationToken,
     ) -> Self {
-        let assignments = Arc::new(Mutex::new(Assignments::default()));
         let (networks, wanted) = watch::channel(0);
         let (applied, networks_applied) = watch::channel(0);
         let tracker = TaskTracker::new();
@@ -66,7 +65,7 @@ impl<E: Executor> Worker<E> {
             entropy.clone(),
         );
         let engine = Arc::clone(&executor);
-        let source = Arc::clone(&assignments);
+        let source = Arc::clone(&local.assignments);
         tracker.spawn(networks::run(
             engine,
             source,
@@ -76,19 +75,18 @@ impl<E: Executor> Worker<E> {
             shutdown.clone(),
         ));
         let shared = Shared {
-            reporter,
+            local: Arc::clone(&local),
             clock,
             entropy,
             shutdown,
             networks: networks_applied,
-            assignments: Arc::clone(&assignments),
+            wanted_networks: networks,
             session,
             volumes,
         };
         Self {
             executor,
-            assignments,
-            networks,
+            local,
             networks_since: Since::default(),
             actors: HashMap::new(),
             tracker,
@@ -107,39 +105,82 @@ impl<E: Executor> Worker<E> {
 
     /// Returns the newest version of the store that this node has seen.
     pub(crate) fn seen_version(&self) -> u64 {
-        self.assignments.lock().version()
+        self.local.assignments.lock().version()
     }
 
     /// Sets whether the tasks that a complete set lacks keep running. Returns whether they did until now.
     pub(crate) fn keep_missing(&self, keeps: bool) -> bool {
-        std::mem::replace(&mut self.assignments.lock().keeps_missing, keeps)
+        std::mem::replace(&mut self.local.assignments.lock().keeps_missing, keeps)
     }
 
     /// Applies an assignment message: first volumes and networks, then the tasks that may need them. Does
     /// not wait for the engine.
     pub(crate) fn apply(&mut self, message: AssignmentSet) -> Result<(), Unusable> {
-        let changed = self.assignments.lock().apply(message)?;
+        let changed = self.local.assignments.lock().apply(message)?;
         if changed.volumes || changed.complete {
-            let assignments = self.assignments.lock();
+            let assignments = self.local.assignments.lock();
             let orders = Orders::new(assignments.version(), assignments.volumes().cloned());
             self.shared
                 .volumes
                 .send_modify(|state| state.orders = Some(orders));
         }
+        if changed.complete {
+            let mut roster = self.local.roster.lock();
+            roster.basis = Basis::Session;
+            roster.others.clear();
+        }
         self.follow(&changed);
+        self.settle(&changed);
+        self.local.recorder.note(match changed.is_urgent {
+            true => Haste::Urgent,
+            false => Haste::Later,
+        });
         Ok(())
+    }
+
+    /// Takes the stored assignments. Only a manager's set removes containers, or gives orders about volumes.
+    pub(crate) fn boot(&mut self, boot: Boot) {
+        let mut assignments = self.local.assignments.lock();
+        let Ok(changed) = assignments.apply(boot.set) else {
+            return;
+        };
+        assignments.lacks_keys = !boot.has_secrets;
+        for task in &boot.stopped {
+            assignments.set_out_of_service(*task, true);
+        }
+
+        let standings = Vec::from_iter(assignments.tasks().map(|task| {
+            let standing = Standing {
+                state: LoneState::Starting,
+                restarts: task.status.restarts,
+                run: boot.runs.get(&task.id).copied(),
+            };
+            (task.id, standing)
+        }));
+        drop(assignments);
+        let mut roster = self.local.roster.lock();
+        roster.tasks.extend(standings);
+        roster.others = boot.others;
+        roster.basis = Basis::Stored {
+            has_keys: boot.has_secrets,
+        };
+        drop(roster);
+        self.follow(&changed);
+        self.local.recorder.note(Haste::Later);
     }
 
     fn follow(&mut self, changed: &Changed) {
         if changed.networks {
-            let generation = *self.networks.borrow() + 1;
-            let assignments = self.assignments.lock();
+            let mut generation = 0;
+            self.shared.wanted_networks.send_modify(|latest| {
+                *latest += 1;
+                generation = *latest;
+            });
+            let assignments = self.local.assignments.lock();
             self.networks_since
                 .note(generation, &changed.new_networks, |network| {
                     assignments.has_network(network)
                 });
-            drop(assignments);
-            self.networks.send_replace(generation);
         }
 
         for id in &changed.gone {
@@ -147,16 +188,19 @@ impl<E: Executor> Worker<E> {
         }
 
         for id in &changed.tasks {
-            let task = self.assignments.lock().task(*id).cloned();
+            let task = self.local.assignments.lock().task(*id).cloned();
             if let Some(task) = task {
                 self.assign(task);
             }
         }
+    }
 
+    /// Completes the work on a manager's message.
+    fn settle(&mut self, changed: &Changed) {
         if changed.complete {
             self.repeat_statuses(changed);
-            if !self.assignments.lock().keeps_missing {
-                self.sweep();
+            if !self.local.assignments.lock().keeps_missing {
+                self.sweep(&changed.gone);
             }
         }
     }
@@ -176,6 +220,7 @@ impl<E: Executor> Worker<E> {
             forgotten: false,
             believed: task.status.state,
             stop_at: is_delayed.then(stop_at),
+            restart: task.restart_in_place(),
         };
         if let Some(actor) = actor {
             actor.send_replace(wanted);
@@ -186,13 +231,21 @@ impl<E: Executor> Worker<E> {
         // task.
         let (sender, receiver) = watch::channel(wanted);
         self.actors.insert(task.id, sender);
-        let dependencies = self.assignments.lock().dependencies(&task);
+        let dependencies = self.local.assignments.lock().dependencies(&task);
         let controller = self.executor.controller(Arc::clone(&task), dependencies);
         let networks = task.networks.iter().map(|attachment| attachment.network);
         let need = self
             .networks_since
-            .needed(networks, *self.networks.borrow());
-        let actor = task::run(task, controller, need, receiver, self.shared.clone());
+            .needed(networks, *self.shared.wanted_networks.borrow());
+        let stored = self
+            .local
+            .roster
+            .lock()
+            .tasks
+            .get(&task.id)
+            .and_then(|known| known.run);
+        let actor = Actor::new(task, controller, wanted, stored, self.shared.clone());
+        let actor = actor.run(need, receiver);
 
         // The actor is large. Without the box, each wrapper would copy it on the stack.
         let abandon = self.abandon.clone();
@@ -221,9 +274,12 @@ impl<E: Executor> Worker<E> {
             complete: true,
             ..AssignmentSet::default()
         };
-        let changed = self.assignments.lock().apply(nothing);
+        let changed = self.local.assignments.lock().apply(nothing);
         match changed {
-            Ok(changed) => self.follow(&changed),
+            Ok(changed) => {
+                self.follow(&changed);
+                self.settle(&changed);
+            }
             Err(error) => tracing::error!(%error, "cannot stop the tasks of the former cluster"),
         }
 
@@ -235,6 +291,7 @@ impl<E: Executor> Worker<E> {
     /// newer state reports it again. This is necessary after each complete assignment set.
     fn repeat_statuses(&self, changed: &Changed) {
         for task in self
+            .local
             .assignments
             .lock()
             .tasks()
@@ -247,17 +304,19 @@ impl<E: Executor> Worker<E> {
     }
 
     /// Removes the containers of tasks that the cluster deleted while the agent was not running.
-    /// Does so only once per agent process.
-    fn sweep(&mut self) {
+    /// Does so only once per agent process. The tasks that are `gone` have actors, which remove them.
+    fn sweep(&mut self, gone: &[TaskId]) {
         if std::mem::replace(&mut self.swept, true) || Flaw::OrphanedContainers.is_planted() {
             return;
         }
 
-        let assigned: std::collections::HashSet<TaskId> = self
+        let assigned: HashSet<TaskId> = self
+            .local
             .assignments
             .lock()
             .tasks()
             .map(|task| task.id)
+            .chain(gone.iter().copied())
             .collect();
         let executor = Arc::clone(&self.executor);
         let shared = self.shared.clone();
@@ -295,7 +354,6 @@ impl<E: Executor> Worker<E> {
     pub(crate) async fn drain(self) {
         self.tracker.close();
         drop(self.actors);
-        drop(self.networks);
         if tokio::time::timeout(DRAIN, self.tracker.wait())
             .await
             .is_err()

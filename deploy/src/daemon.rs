@@ -323,9 +323,10 @@ async fn stop(node: &Node, engine: &Engine, proxy: &Proxy, settings: &Settings) 
     let ends_containers = !settings.engine.live_restore || systemd::is_shutting_down().await;
     if ends_containers {
         tracing::info!("stopping the daemon and all containers");
-        // The agent reports each exit, so a task leaves the load balancers and is replaced exactly then.
+        // The agent reports each exit, so a task is replaced exactly then.
         let stop_all = || engine.stop_containers(settings.shutdown_timeout);
         systemd::asking_for_time(async {
+            node.leave_service().await;
             stop_all().await;
             node.stop_for_long().await;
             // The start of a task may have been under way.

@@ -22,8 +22,8 @@ use shoal_image::snapshot::Change;
 use shoal_image::{ByteStream, Digest};
 use shoal_model::{
     ContainerInspect, ContainerSummary, ContainersPruneReport, CreateRequest, CreateResponse,
-    ExecCreate, ExecInspect, ExecStart, Filters, HealthLogEntry, PortBinding, Stats, Top,
-    UpdateRequest, UpdateResponse, WaitResponse,
+    ExecCreate, ExecInspect, ExecStart, Filters, HealthLogEntry, InternalFile, PortBinding, Stats,
+    Top, UpdateRequest, UpdateResponse, WaitResponse,
 };
 use shoal_runtime::cgroup::Cgroup;
 
@@ -348,6 +348,34 @@ impl Containers {
         let folder = self.inner.files_folder(&container.id);
         let removed = tokio::task::spawn_blocking(move || files::remove(&folder)).await;
         removed.map_err(|error| Failure::internal(&error))
+    }
+
+    /// Returns whether the secrets and configs of a task's container are gone, as after a reboot.
+    pub fn lacks_secrets(&self, id: &str) -> bool {
+        self.inner.containers.find(id).is_ok_and(|container| {
+            let last = container
+                .record()
+                .files
+                .last()
+                .map(|file| file.name.clone());
+            last.is_some_and(|name| !self.inner.files_folder(&container.id).join(name).exists())
+        })
+    }
+
+    /// Places the files with which a task's container was created once more, unless the container runs.
+    pub async fn restore_secrets(&self, id: &str, files: Vec<InternalFile>) -> Result<(), Failure> {
+        let container = self.inner.containers.find(id)?;
+        let _turn = container.operation.lock().await;
+        if container.phase().has_process() {
+            return Ok(());
+        }
+        let folder = self.inner.files_folder(&container.id);
+        let map = self.inner.id_map(&container.record().host_config).cloned();
+        let placed = tokio::task::spawn_blocking(move || {
+            files::remove(&folder);
+            files::write_secrets(&folder, &files, map.as_ref()).map(drop)
+        });
+        placed.await.map_err(|error| Failure::internal(&error))?
     }
 
     /// Subscribes to changes of the container's phase and health.

@@ -1,6 +1,14 @@
 //! The state of a node that works without a manager, for `info`, `problems` and `doctor`.
 
+use std::time::Duration;
+
+use shoal_proto::alone::Restraint;
 use shoal_proto::time::Timestamp;
+
+use crate::AgentHandle;
+
+/// An election, or the restart of a manager, takes less.
+const BRIEF_GAP: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AloneReport {
@@ -37,4 +45,35 @@ pub enum LoneState {
     Starting,
     /// The task stays down until a manager answers. The text tells users why.
     Down(String),
+}
+
+impl AgentHandle {
+    /// Returns `None` while the node has a session, or has only just lost it.
+    pub fn alone(&self) -> Option<AloneReport> {
+        let info = self.session().borrow().clone();
+        let assigned = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
+        let roster = self.local.roster.lock();
+        if info.connected || info.is_removed || roster.since.1.elapsed() < BRIEF_GAP {
+            return None;
+        }
+
+        let wanted = assigned.iter().filter(|task| task.is_alive());
+        let mut tasks = roster.others.clone();
+        tasks.extend(wanted.filter_map(|task| {
+            let standing = roster.tasks.get(&task.id)?;
+            let is_done = task.restraint == Some(Restraint::Job)
+                && matches!(standing.state, LoneState::Down(_));
+            (!is_done).then(|| LoneTask {
+                name: task.name(),
+                state: standing.state.clone(),
+                restarts: standing.restarts,
+            })
+        }));
+        tasks.sort_by(|one, other| one.name.cmp(&other.name));
+        Some(AloneReport {
+            since: roster.since.0,
+            basis: roster.basis.clone(),
+            tasks,
+        })
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of the worker and its actors with a simulated engine and paused time.
 
+mod alone;
 mod requests;
 
 use std::collections::HashMap;
@@ -27,6 +28,9 @@ struct Pretended {
     containers: Mutex<HashMap<TaskId, Observed>>,
     /// Exit codes of containers that exit on their own.
     exits: Mutex<HashMap<TaskId, i32>>,
+    /// Ends all containers that are running.
+    crashes: watch::Sender<Option<End>>,
+    restarts: Mutex<u32>,
     /// Number of removals that fail before one succeeds.
     removal_failures: Mutex<u32>,
     /// Time that the preparation of a container takes.
@@ -89,6 +93,10 @@ impl Controller for PretendedController {
             .set(self.task, Observed::Running(self.status(None)));
         Ok(self.status(None))
     }
+    async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
+        *self.engine.restarts.lock() += 1;
+        self.start().await
+    }
     fn has_health_check(&mut self) -> bool {
         *self.engine.has_health_check.lock()
     }
@@ -96,13 +104,17 @@ impl Controller for PretendedController {
         self.engine.listens_at.lock().map(|at| at <= Instant::now())
     }
     async fn wait(&mut self) -> Result<End, Failure> {
+        let mut crashes = self.engine.crashes.subscribe();
         let code = self.engine.exits.lock().get(&self.task).copied();
         match code {
             Some(code) => Ok(End::Exited(Exit {
                 container: self.status(Some(code)),
                 ..Exit::default()
             })),
-            None => std::future::pending().await,
+            None => {
+                crashes.changed().await.expect("the engine");
+                Ok(crashes.borrow().clone().expect("an end"))
+            }
         }
     }
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {
@@ -178,11 +190,12 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let engine = Arc::new(Pretended::default());
-        let reporter = Arc::new(Reporter::default());
+        let local = Local::new(None, &ManualClock::default());
+        let reporter = Arc::clone(&local.reporter);
         let session = watch::Sender::default();
         let worker = Worker::new(
             Arc::new(Engine(Arc::clone(&engine))),
-            Arc::clone(&reporter),
+            local,
             Arc::new(ManualClock::default()),
             Entropy::from_seed(1),
             session.subscribe(),

@@ -14,6 +14,7 @@ use shoal_node::DATA_PATH_PORT;
 use shoal_node::machine::{AgentStart, Overlays};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
 
 use crate::executor::{EngineExecutor, Servers};
 use crate::image_port;
@@ -25,7 +26,7 @@ use crate::network::probes;
 use crate::storage::copies::{self, EngineVolumes};
 use crate::storage::disk::{DiskWatch, MinFree};
 use crate::storage::transfer::Transfers;
-use crate::task::{Shared, stop_and_remove};
+use crate::task::{Shared, open_requests, stop_and_remove};
 
 /// Starts an agent that runs its tasks on `engine`, and the loops around it. They end when `start.stop` is cancelled.
 /// Without `min_free_disk`, the node does not watch its disk.
@@ -98,6 +99,7 @@ pub fn start_agent(
     tracker.spawn(stop.run_until_cancelled_owned(labels));
 
     let overlays = EngineOverlays {
+        engine: engine.clone(),
         networks,
         attachments,
     };
@@ -106,6 +108,7 @@ pub fn start_agent(
 
 #[derive(Debug)]
 struct EngineOverlays {
+    engine: Engine,
     networks: Arc<Networks>,
     attachments: Arc<Attachments>,
 }
@@ -117,6 +120,15 @@ impl Overlays for EngineOverlays {
 
     fn release_addresses(&self) -> BoxFuture<'_, ()> {
         self.attachments.release_all().boxed()
+    }
+
+    fn await_clients(&self, tasks: Vec<Arc<Task>>) -> BoxFuture<'_, ()> {
+        let waits = tasks.into_iter().map(move |task| async move {
+            if let Some(found) = self.engine.find_task_container(task.id, &task.name()) {
+                open_requests::wait(&task, found.pid, &self.networks.routes).await;
+            }
+        });
+        join_all(waits).map(drop).boxed()
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod container_spec;
 mod host_ports;
-mod open_requests;
+pub(crate) mod open_requests;
 mod predecessors;
 pub(crate) mod whole_lines;
 
@@ -24,7 +24,7 @@ use shoal_proto::spec::{PortConfig, PublishMode, RestartCondition};
 use shoal_proto::template::Values;
 use shoal_proto::volume::MountSet;
 
-use self::container_spec::create_request;
+use self::container_spec::{create_request, files};
 use crate::images::claims::Claim;
 use crate::images::pulls::Pulls;
 use crate::network::Networks;
@@ -83,6 +83,8 @@ pub(crate) struct TaskController {
     id: String,
     /// Whether this process has created the container.
     is_fresh: bool,
+    /// First process of the run that belongs to the task; 0 if none is known.
+    pid: u32,
     ports: Vec<PortConfig>,
     shared_mounts: MountSet,
     has_told_delivery: bool,
@@ -99,6 +101,7 @@ impl TaskController {
             dependencies,
             id: String::new(),
             is_fresh: false,
+            pid: 0,
             ports: Vec::new(),
             shared_mounts: MountSet::default(),
             has_told_delivery: false,
@@ -302,6 +305,7 @@ impl Controller for TaskController {
         Ok(match found.phase {
             Phase::Created => Observed::Created(status(&found)),
             Phase::Running | Phase::Paused | Phase::Restarting => {
+                self.pid = found.pid;
                 self.read_ports().await?;
                 self.read_volumes().await;
                 Observed::Running(status(&found))
@@ -352,9 +356,34 @@ impl Controller for TaskController {
             Err(failure) if failure.kind != ErrorKind::NotModified => return Err(failure),
             _ => {}
         }
+        self.pid = self.found().map_or(0, |found| found.pid);
         self.read_ports().await?;
         self.read_volumes().await;
         Ok(self.found().map(|found| status(&found)).unwrap_or_default())
+    }
+
+    async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
+        let containers = self.shared.engine.containers();
+        if let Some(found) = self.found()
+            && containers.lacks_secrets(&found.id)
+        {
+            let hostname = shoal_engine::options::host_name();
+            let container = &self.task.spec.container;
+            let files = files(container, &self.dependencies, &self.values(&hostname))?;
+            containers.restore_secrets(&found.id, files).await?;
+        }
+
+        self.is_fresh = false;
+        self.has_told_delivery = false;
+        self.start().await
+    }
+
+    async fn shares_data(&mut self) -> bool {
+        if self.task.spec.container.mounts.is_empty() {
+            return false;
+        }
+        let hostname = shoal_engine::options::host_name();
+        crate::storage::volumes::shares_data(&self.shared.engine, &self.values(&hostname)).await
     }
 
     async fn healthy(&mut self) -> Result<Option<End>, Failure> {
@@ -397,7 +426,11 @@ impl Controller for TaskController {
         let containers = self.shared.engine.containers();
         let state = containers.watch_state(&self.id)?;
         let exited = containers.begin_wait(&self.id, WaitCondition::NotRunning)?;
+        // A user may have restarted the container between two waits.
+        let pids = [self.pid, self.found().map_or(0, |found| found.pid)];
         tokio::select! {
+            biased;
+            () = std::future::ready(()), if pids[0] != pids[1] && !pids.contains(&0) => {}
             _ = exited => {}
             () = self.unhealthy(state) => return Ok(End::Unhealthy),
         }

@@ -90,6 +90,7 @@ pub(crate) async fn run(
             clock: Arc::clone(&clock),
             entropy: entropy.clone(),
             level: LEVEL,
+            storage: None,
         };
         let (agent, handle) = Agent::new(
             agent_options,
@@ -222,6 +223,10 @@ impl Controller for FakeController {
     async fn start(&mut self) -> Result<ContainerStatus, Failure> {
         self.set(true);
         Ok(self.status(None))
+    }
+
+    async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
+        self.start().await
     }
 
     async fn wait(&mut self) -> Result<End, Failure> {

@@ -11,6 +11,7 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_manager::ManagerOptions;
 use shoal_proto::error::Failure;
 use shoal_proto::level::LEVEL;
+use shoal_proto::object::Task;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -77,4 +78,9 @@ pub trait Overlays: Debug + Send + Sync {
 
     /// Releases the addresses of the containers that belong to no task, before the node leaves.
     fn release_addresses(&self) -> BoxFuture<'_, ()>;
+
+    /// Waits, for a limited time, until tasks that are leaving service have answered their open requests.
+    fn await_clients(&self, _tasks: Vec<Arc<Task>>) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use shoal_agent::alone::{self, Storage};
 use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
@@ -18,6 +19,7 @@ use shoal_manager::ca::{CaConfig, Founding};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::RegistryAccessResponse;
@@ -163,7 +165,19 @@ impl Member {
         });
         let dialling = Arc::clone(&core);
         let (hosting, started) = (Arc::clone(&core), tokio::time::Instant::now());
+        let locating = Arc::clone(&core);
+        let storage = Storage {
+            folder: options.data_dir.join(alone::FOLDER),
+            address: Arc::new(move || {
+                let file = locating.file();
+                let is_here = !file.may_have_moved(&*locating.options.machine);
+                (file.advertise_addr.ip(), is_here)
+            }),
+        };
         let agent_options = AgentOptions {
+            storage: Feature::Alone
+                .is_in(options.machine.level())
+                .then_some(storage),
             own_manager: Arc::new(move || hosting.manager_for_session(started)),
             dialer: Arc::new(move |addr: &str| {
                 let path = dialling.path_to(addr);
@@ -297,8 +311,15 @@ impl Member {
         self.agent.clone()
     }
 
+    pub(crate) async fn leave_service(&self) {
+        self.overlays
+            .await_clients(self.agent.leave_service())
+            .await;
+    }
+
     /// Makes the end of the agent count as the loss of the node, not as a restart.
-    pub(crate) fn announce_absence(&self) {
+    pub(crate) async fn announce_absence(&self) {
+        self.agent.await_reports().await;
         self.agent.announce_leave();
     }
 

@@ -203,11 +203,19 @@ impl Node {
         Ok(())
     }
 
+    /// Takes the tasks out of routes and load balancers before the machine shuts down, and waits until they have
+    /// answered their open requests.
+    pub async fn leave_service(&self) {
+        if let Some(member) = self.member() {
+            member.leave_service().await;
+        }
+    }
+
     /// Stops like [`Self::stop`] after the containers of this node have ended. Tells the cluster not to wait
     /// for the node's return.
     pub async fn stop_for_long(&self) {
         if let Some(member) = self.member() {
-            member.announce_absence();
+            member.announce_absence().await;
             member.stop().await;
         }
     }
@@ -292,6 +300,13 @@ impl Node {
     /// Moves the folder of the cluster aside, because it may hold the last copy of the cluster's state.
     fn keep_aside(&self) -> Result<(), Failure> {
         let options = &self.shared.options;
+        // The stored assignments may have secrets, and are of no use without the cluster.
+        match std::fs::remove_dir_all(options.data_dir.join(shoal_agent::alone::FOLDER)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(Failure::internal(&error));
+            }
+            _ => {}
+        }
         let seconds = options.clock.now().since(Timestamp::ZERO).as_secs();
         let kept = beside(&options.data_dir, &format!("{KEPT}-{seconds}"));
         rename_folder(&options.data_dir, &kept)?;

@@ -8,9 +8,9 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::codec::is_default;
 use crate::alone::Restraint;
 use crate::cause::Cause;
+use crate::codec::is_default;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::rollout::Move;
 use crate::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};

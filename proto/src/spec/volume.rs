@@ -48,6 +48,12 @@ pub fn is_on_own_disk(driver: &str, options: &BTreeMap<String, String>) -> bool 
     !matches!(driver, "" | "local") || kind.is_none_or(|kind| !NOT_ON_DISK.contains(&kind))
 }
 
+/// Returns whether several machines can write to a file system of this type, such as `nfs4` or `fuse.sshfs`.
+pub fn is_shared_file_system(kind: &str) -> bool {
+    let family = kind.split('.').next().unwrap_or(kind);
+    family != "tmpfs" && NOT_ON_DISK.contains(&family)
+}
+
 /// Returns whether a plugin can have this name, which is also the name of its socket.
 pub fn is_plugin_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric())

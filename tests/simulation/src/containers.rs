@@ -318,6 +318,12 @@ impl Controller for Simulated {
         Ok(container.status(None))
     }
 
+    async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
+        self.engine.containers.all().remove(&self.task.id);
+        self.prepare().await?;
+        self.start().await
+    }
+
     async fn listens(&mut self) -> Option<bool> {
         let running = self.container().filter(|one| one.is_running());
         Some(running.is_some_and(|one| {

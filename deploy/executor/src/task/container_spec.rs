@@ -469,7 +469,7 @@ impl Payloads<'_> {
     }
 }
 
-fn files(
+pub(super) fn files(
     container: &ContainerSpec,
     dependencies: &Dependencies,
     values: &Values<'_>,

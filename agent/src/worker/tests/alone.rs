@@ -1,0 +1,119 @@
+//! Tasks that end while the node has no session.
+
+use shoal_proto::alone::Restraint;
+use shoal_proto::spec::{RestartCondition, RestartPolicy};
+use tokio::time::sleep;
+
+use super::*;
+use crate::alone::Autonomy;
+
+fn exit(code: i32) -> End {
+    let mut exit = Exit::default();
+    exit.container.exit_code = Some(code);
+    End::Exited(exit)
+}
+
+impl Bench {
+    /// Returns a node that runs one task, and has just lost its session.
+    async fn cut_off(change: impl FnOnce(&mut Task)) -> Self {
+        let mut bench = Self::new();
+        let mut item = task(TaskState::Assigned, TaskState::Running);
+        if let AssignmentItem::Task(task) = &mut item {
+            change(Arc::make_mut(task));
+        }
+        bench.send(true, vec![item], vec![]);
+        bench.reported(ONE, TaskState::Running).await;
+        bench.session.send_modify(|info| {
+            info.autonomy = Some(Autonomy {
+                restarts: true,
+                ..Autonomy::default()
+            });
+        });
+        bench
+    }
+
+    /// Ends the container, and lets time pass. Returns the status that waits for a manager then.
+    async fn end(&self, end: End, seconds: u64) -> Option<TaskStatus> {
+        self.engine.crashes.send_replace(Some(end));
+        self.status_after(seconds).await
+    }
+
+    async fn status_after(&self, seconds: u64) -> Option<TaskStatus> {
+        sleep(Duration::from_secs(seconds)).await;
+        Some(self.reporter.next_batch(1)?.1.pop()?.1)
+    }
+}
+
+fn policy(condition: RestartCondition, max_attempts: u64) -> impl FnOnce(&mut Task) {
+    move |task| {
+        Arc::make_mut(&mut task.spec).restart = Some(RestartPolicy {
+            condition,
+            max_attempts,
+            ..RestartPolicy::default()
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_ends_is_restarted_in_place_and_stays_running() {
+    let bench = Bench::cut_off(|_| ()).await;
+    assert_eq!(bench.end(exit(1), 4).await, None);
+    assert_eq!(*bench.engine.restarts.lock(), 0);
+    let status = bench.status_after(2).await.expect("a status");
+    assert_eq!((status.restarts, status.can_serve()), (1, true));
+
+    for (end, restarts) in [(exit(0), 2), (End::Unhealthy, 3)] {
+        let status = bench.end(end, 30).await.expect("a status");
+        assert_eq!((status.restarts, status.can_serve()), (restarts, true));
+        assert_eq!(status.error, "");
+    }
+    assert_eq!(*bench.engine.restarts.lock(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_lets_a_held_end_take_effect_for_good() {
+    let bench = Bench::cut_off(|_| ()).await;
+    assert_eq!(bench.end(exit(7), 2).await, None);
+    bench.session.send_modify(|info| info.connected = true);
+    let status = bench.status_after(1).await.expect("a status");
+    assert_eq!(status.state, TaskState::Failed);
+    assert_eq!(status.exit_code(), Some(7));
+
+    bench.session.send_modify(|info| info.connected = false);
+    assert_eq!(bench.status_after(600).await, None);
+    assert_eq!(*bench.engine.restarts.lock(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_is_final_unless_the_restart_policy_would_replace_the_task() {
+    let job = |task: &mut Task| task.restraint = Some(Restraint::Job);
+    let final_ends = [
+        (Bench::cut_off(job).await, 1),
+        (Bench::cut_off(policy(RestartCondition::None, 0)).await, 1),
+        (Bench::cut_off(policy(RestartCondition::Any, 3)).await, 1),
+        (
+            Bench::cut_off(policy(RestartCondition::OnFailure, 0)).await,
+            0,
+        ),
+    ];
+    for (bench, code) in final_ends {
+        let status = bench.end(exit(code), 600).await.expect("a status");
+        assert!(status.state.is_terminal(), "{status:?}");
+        assert_eq!(*bench.engine.restarts.lock(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_task_is_out_of_service_until_it_listens() {
+    let bench = Bench::cut_off(|task| task.awaits_port = true).await;
+    *bench.engine.listens_at.lock() = Some(Instant::now() + Duration::from_secs(15));
+    let is_out = || {
+        let mut assignments = bench.worker.local.assignments.lock().clone();
+        assignments.set_out_of_service(ONE, false)
+    };
+
+    let status = bench.end(exit(1), 10).await.expect("a status");
+    assert!(is_out() && !status.can_serve());
+    let status = bench.status_after(10).await.expect("a status");
+    assert!(!is_out() && status.can_serve());
+}
