@@ -7,6 +7,7 @@
 )]
 
 mod advisories;
+mod alone;
 mod any_task;
 mod api;
 mod attach;
