@@ -6,8 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::Task;
-use crate::spec::RestartCondition;
+use crate::level::Feature;
+use crate::object::{Cluster, Task};
+use crate::spec::{NodeRole, RestartCondition};
 
 /// The reason why a node that boots alone must not start a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +43,45 @@ pub enum SecretStorage {
     All,
 }
 
+/// The reason why a service would not work after a reboot without managers, although its user has not chosen that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// A task needs secrets on a node that does not store them.
+    Secrets,
+    /// A route needs a certificate or the key of the hop on a node that does not store them.
+    RouteKeys,
+    /// The affinity lets a single replica start on another node.
+    LooseVolume,
+    /// A volume has a standby copy, or is to get one.
+    StandbyCopy,
+    /// A volume is on its way to another node, or a restored or promoted copy is replacing it.
+    MovingVolume,
+    /// A volume belongs to a plugin, or lies on a shared file system.
+    SharedVolume,
+    /// A network that spans several nodes is encrypted, and its keys end with a reboot.
+    EncryptedNetwork,
+}
+
+impl Cluster {
+    /// Returns whether nodes store their assignments, to start their tasks after a boot without a manager.
+    pub fn boots_alone(&self) -> bool {
+        let default = Feature::Alone.is_in(self.first_level);
+        Feature::Alone.is_in(self.level) && self.spec.boots_alone.unwrap_or(default)
+    }
+
+    /// Returns whether the stored assignments of a node with this desired role include secrets and the keys of routes.
+    pub fn stores_secrets_on(&self, role: NodeRole) -> bool {
+        self.boots_alone()
+            && match self.spec.secret_storage.unwrap_or_default() {
+                SecretStorage::None => false,
+                SecretStorage::Managers => {
+                    role == NodeRole::Manager && !self.spec.auto_lock_managers
+                }
+                SecretStorage::All => true,
+            }
+    }
+}
+
 impl Task {
     /// Returns after which ends a node without a manager starts the task's container again. Only the managers can
     /// count attempts.
@@ -51,6 +91,53 @@ impl Task {
             Some(policy) if policy.max_attempts > 0 => RestartCondition::None,
             Some(policy) => policy.condition,
             None => RestartCondition::Any,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::extension::{BOOT_ALONE, Extended, STORE_SECRETS};
+    use crate::spec::ClusterSpec;
+
+    fn cluster(first_level: u32, level: u32, labels: &[(&str, &str)]) -> Cluster {
+        let mut spec = ClusterSpec::default();
+        for (label, value) in labels {
+            spec.labels.insert((*label).to_owned(), (*value).to_owned());
+        }
+        Cluster {
+            first_level,
+            level,
+            spec: spec.with_extensions().unwrap(),
+            ..Cluster::default()
+        }
+    }
+
+    #[test]
+    fn only_new_clusters_boot_alone_by_default() {
+        assert!(cluster(5, 5, &[]).boots_alone());
+        assert!(!cluster(5, 5, &[(BOOT_ALONE, "false")]).boots_alone());
+        assert!(!cluster(4, 5, &[]).boots_alone());
+        assert!(cluster(4, 5, &[(BOOT_ALONE, "true")]).boots_alone());
+        assert!(!cluster(4, 4, &[(BOOT_ALONE, "true")]).boots_alone());
+    }
+
+    #[test]
+    fn secrets_reach_no_further_disk_by_default() {
+        let all = (STORE_SECRETS, "all");
+        for (labels, is_locked, expected) in [
+            (&[][..], false, [true, false]),
+            (&[], true, [false, false]),
+            (&[(STORE_SECRETS, "none")], false, [false, false]),
+            (&[all], true, [true, true]),
+            (&[all, (BOOT_ALONE, "false")], false, [false, false]),
+        ] {
+            let mut cluster = cluster(5, 5, labels);
+            cluster.spec.auto_lock_managers = is_locked;
+            let roles = [NodeRole::Manager, NodeRole::Worker];
+            let found = roles.map(|role| cluster.stores_secrets_on(role));
+            assert_eq!(found, expected, "{labels:?}");
         }
     }
 }

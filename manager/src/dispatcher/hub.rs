@@ -11,6 +11,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::codec;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::Node;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::SessionState;
 use shoal_proto::wire::manager_message::Message;
@@ -58,7 +59,25 @@ struct Attached {
     outbound: Outbound,
     form: Form,
     /// The session state that the agent knows.
-    state: (Arc<Common>, NodeRole),
+    state: (Arc<Common>, Own),
+}
+
+/// The part of the session state that differs between agents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Own {
+    role: NodeRole,
+    stores_secrets: bool,
+}
+
+impl Own {
+    fn of(store: &Store, node: &Node) -> Self {
+        // A demoted manager keeps its due role until it has left the group, but has to drop its secrets at once.
+        let cluster = store.cluster();
+        Self {
+            role: due_role(node),
+            stores_secrets: cluster.is_some_and(|one| one.stores_secrets_on(node.spec.role)),
+        }
+    }
 }
 
 struct HubTask {
@@ -80,6 +99,7 @@ struct Common {
     image_policy: Bytes,
     level: u32,
     managers_differ: bool,
+    boots_alone: bool,
 }
 
 pub(super) fn millis(duration: Duration) -> u64 {
@@ -98,12 +118,14 @@ impl Common {
                 certificate_expiry_ms: 0,
                 image_policy: Bytes::new(),
                 managers_differ: false,
+                boots_alone: false,
                 level: store.level(),
             },
             Some(cluster) => Self {
                 heartbeat_period_ms: millis(cluster.spec.heartbeat_period),
                 managers,
                 managers_differ: view.has_differences(),
+                boots_alone: cluster.boots_alone(),
                 root_pem: cluster.root_ca.trust_pem(),
                 renewal_spread_ms: match cluster.root_ca.rotation {
                     Some(_) => RENEWAL_GAP_MS * store.nodes().len() as u64,
@@ -119,16 +141,16 @@ impl Common {
         }
     }
 
-    fn state(&self, session: u64, role: NodeRole) -> SessionState {
+    fn state(&self, session: u64, own: Own) -> SessionState {
         let managers = || self.managers.iter();
         SessionState {
-            boots_alone: false,
-            stores_secrets: false,
+            boots_alone: self.boots_alone,
+            stores_secrets: own.stores_secrets,
             session_id: format!("{session:x}"),
             heartbeat_period_ms: self.heartbeat_period_ms,
             managers: managers().map(|one| one.addr.to_string()).collect(),
             manager_ids: managers().map(|one| one.node_id.to_string()).collect(),
-            desired_role: role.as_str().to_owned(),
+            desired_role: own.role.as_str().to_owned(),
             root_pem: self.root_pem.clone(),
             renewal_spread_ms: self.renewal_spread_ms,
             certificate_expiry_ms: self.certificate_expiry_ms,
@@ -307,11 +329,11 @@ impl HubTask {
             self.close(node, removed());
             return;
         };
-        let role = due_role(record);
-        let state = (Arc::clone(common), role);
+        let own = Own::of(&self.store, record);
+        let state = (Arc::clone(common), own);
         if state != attached.state {
             attached.state = state;
-            let message = Message::Session(common.state(attached.session, role));
+            let message = Message::Session(common.state(attached.session, own));
             self.send(node, message);
         }
     }
@@ -341,7 +363,7 @@ impl HubTask {
                     return;
                 }
 
-                let Some(role) = self.store.node(node).map(|record| due_role(record)) else {
+                let Some(own) = self.store.node(node).map(|one| Own::of(&self.store, one)) else {
                     // The store of the hub does not contain the node yet, but the session was
                     // opened with a newer version that does. The agent must not be told that its
                     // node was removed, because it would stop all its tasks.
@@ -352,14 +374,14 @@ impl HubTask {
                     return;
                 };
                 let common = self.common();
-                let state = common.state(session, role);
+                let state = common.state(session, own);
                 self.attached.insert(
                     node,
                     Attached {
                         session,
                         outbound,
                         form,
-                        state: (common, role),
+                        state: (common, own),
                     },
                 );
                 let set = self.hub.attach(node);

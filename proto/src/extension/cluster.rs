@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
-use super::{images, routes};
+use super::{BOOT_ALONE, images, routes};
+use crate::alone::SecretStorage;
 use crate::bandwidth::Rate;
 use crate::boolean;
 use crate::encryption::DEFAULT_PORT;
@@ -22,11 +23,13 @@ pub const HEARTBEAT_RATE: &str = "shoal.heartbeat-rate";
 pub const HOLD_LEVEL: &str = "shoal.hold-level";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
+pub const STORE_SECRETS: &str = "shoal.store-secrets";
 pub const VOLUME_BANDWIDTH: &str = "shoal.volume-bandwidth";
 
 impl Extended for ClusterSpec {
     const GROUPS: &'static [Group<Self>] = &[
         NODES,
+        BOOTS,
         UPGRADES,
         NETWORKS,
         routes::CLUSTER,
@@ -40,9 +43,16 @@ impl Extended for ClusterSpec {
 }
 
 /// The settings that stay if an update omits their labels. SDKs send only the labels that their
-/// caller names, which must not switch encryption, renewals, the image policy or `follow` off, nor let the level rise.
-pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] =
-    &[UPGRADES, NETWORKS, routes::CLUSTER, VOLUMES, images::GROUP];
+/// caller names, which must not switch encryption, renewals, the image policy or `follow` off, nor let the level rise,
+/// nor change what nodes store on their disks.
+pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[
+    BOOTS,
+    UPGRADES,
+    NETWORKS,
+    routes::CLUSTER,
+    VOLUMES,
+    images::GROUP,
+];
 
 const NODES: Group<ClusterSpec> = Group {
     heading: "Nodes",
@@ -106,6 +116,36 @@ const NODES: Group<ClusterSpec> = Group {
             deployer: Allowed::Nothing,
             set: set_service_privileges,
             reset: |spec| spec.service_privileges = None,
+        },
+    ],
+};
+
+const BOOTS: Group<ClusterSpec> = Group {
+    heading: "Nodes",
+    rows: &[
+        Extension {
+            label: BOOT_ALONE,
+            help: "Let a node that boots without a manager start the tasks that it ran",
+            flag: Flag::Switch,
+            values: "true or false",
+            default: "true, but false in clusters from before 0.5",
+            example: "false",
+            is_secret: false,
+            deployer: Allowed::Nothing,
+            set: |spec, text| boolean::parse(text).map(|is_on| spec.boots_alone = Some(is_on)),
+            reset: |spec| spec.boots_alone = None,
+        },
+        Extension {
+            label: STORE_SECRETS,
+            help: "Nodes that store secrets and the keys of routes for a boot without a manager",
+            flag: Flag::Choice("NODES", &["none", "managers", "all"]),
+            values: "none, managers or all",
+            default: "managers",
+            example: "all",
+            is_secret: false,
+            deployer: Allowed::Nothing,
+            set: set_secret_storage,
+            reset: |spec| spec.secret_storage = None,
         },
     ],
 };
@@ -248,6 +288,16 @@ fn set_node_remove_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {
 fn set_drain_deadline(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     let time = parse_duration(text)?;
     (time <= Drain::LONGEST_DEADLINE).then(|| spec.drain_deadline = Some(time))
+}
+
+fn set_secret_storage(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.secret_storage = Some(match text.to_ascii_lowercase().as_str() {
+        "none" => SecretStorage::None,
+        "managers" => SecretStorage::Managers,
+        "all" => SecretStorage::All,
+        _ => return None,
+    });
+    Some(())
 }
 
 fn set_default_volume_affinity(spec: &mut ClusterSpec, text: &str) -> Option<()> {

@@ -9,7 +9,9 @@ pub fn misplaced(labels: &Labels) -> impl Iterator<Item = (&'static str, String)
     const FOR_CLUSTER: &str = "set it for the cluster with `shoal swarm update`";
 
     let of_service = ServiceSpec::extensions().map(|row| (row.label, FOR_SERVICE));
-    let of_cluster = ClusterSpec::extensions().map(|row| (row.label, FOR_CLUSTER));
+    let of_cluster = ClusterSpec::extensions()
+        .filter(|row| ServiceSpec::extensions().all(|own| own.label != row.label))
+        .map(|row| (row.label, FOR_CLUSTER));
     of_service
         .chain(of_cluster)
         .filter(|(label, _)| labels.contains_key(*label))

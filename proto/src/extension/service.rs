@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{backups, host, ports, routes};
+use crate::boolean;
 use crate::job::{Missed, Overlap};
 use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
 
+/// The cluster has a setting with this label, too.
+pub const BOOT_ALONE: &str = "shoal.boot-alone";
 pub const DNS_TASKS: &str = "shoal.dns-tasks";
 pub const JOB_TIMEOUT: &str = "shoal.job-timeout";
 pub const REBALANCE: &str = "shoal.rebalance";
@@ -25,6 +28,7 @@ impl Extended for ServiceSpec {
         STORAGE,
         backups::GROUP,
         UPDATES,
+        BOOTS,
         routes::SERVICE,
         ports::GROUP,
         NAMES,
@@ -126,6 +130,22 @@ const UPDATES: Group<ServiceSpec> = Group {
             reset: |spec| spec.stop_delay_ms = None,
         },
     ],
+};
+
+const BOOTS: Group<ServiceSpec> = Group {
+    heading: "Reboots",
+    rows: &[Extension {
+        label: BOOT_ALONE,
+        help: "Let a node that boots without a manager start the tasks, if the cluster allows that",
+        flag: Flag::Switch,
+        values: "true or false",
+        default: "true",
+        example: "false",
+        is_secret: false,
+        deployer: Allowed::Any,
+        set: |spec, text| boolean::parse(text).map(|is_on| spec.needs_manager_to_boot = !is_on),
+        reset: |spec| spec.needs_manager_to_boot = false,
+    }],
 };
 
 const JOBS: Group<ServiceSpec> = Group {

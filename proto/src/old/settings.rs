@@ -96,6 +96,9 @@ impl Below {
             | routes::ROUTE_SHARED_HOSTS
             | routes::ROUTE_TRUSTED_PROXIES
             | routes::UPDATE_PROMOTE => Self::RefusedIfNew(F::Routes, Renamed),
+
+            // Level 5. No node boots alone or stores a secret below it, so a service may opt out beforehand.
+            own::BOOT_ALONE | own::STORE_SECRETS => Self::Waits(F::Alone),
             _ => Self::Works,
         }
     }

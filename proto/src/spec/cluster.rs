@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::service::LogDriver;
 use super::{ImagePolicy, Labels};
+use crate::alone::SecretStorage;
 use crate::encryption::EncryptionSpec;
 use crate::route::RoutingSpec;
 
@@ -50,6 +51,12 @@ pub struct ClusterSpec {
     /// Limit for all volumes that one node sends; `None` if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_bytes_per_second: Option<u64>,
+    /// `None` selects the default of the release that has created the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boots_alone: Option<bool>,
+    /// `None` selects the default of [`SecretStorage`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_storage: Option<SecretStorage>,
     /// Parts of the address pools from which no network gets a subnet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded_subnets: Vec<Ipv4Net>,
@@ -83,6 +90,8 @@ impl Default for ClusterSpec {
             drain_deadline: None,
             default_volume_affinity: None,
             volume_bytes_per_second: None,
+            boots_alone: None,
+            secret_storage: None,
             excluded_subnets: Vec::new(),
             encryption: EncryptionSpec::default(),
             image_policy: ImagePolicy::default(),

@@ -67,6 +67,9 @@ pub struct ServiceSpec {
     /// Time that a task keeps running after it has left DNS and the load balancers; `None` if it stops at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_delay_ms: Option<NonZeroU32>,
+    /// Whether tasks stay down after a reboot until a manager answers, even if the cluster lets nodes boot alone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_manager_to_boot: bool,
     #[serde(skip_serializing_if = "BackupSpec::is_default")]
     pub backup: BackupSpec,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -107,9 +107,9 @@ fn a_node_restarts_a_crashed_and_an_unhealthy_task_in_place() -> anyhow::Result<
     lab.shoal(&["start", "m1"])?.ok()?;
     await_running(&lab, "w1", "limited web")?;
     until(30, "service ps shows the restarts", || {
-        let tasks = lab.own_cli("m1", "service ps web")?.ok()?;
+        let tasks = lab.own_cli("m1", "service ps --no-trunc web")?.ok()?;
         let is_single = tasks.lines().count() == 2;
-        ensure!(is_single && tasks.contains("2 restarts"), "{tasks}");
+        ensure!(is_single && tasks.contains("in place 2 times"), "{tasks}");
         Ok(())
     })?;
     ensure!(lab.ok("w1", "ps -q --filter name=web")? == container);

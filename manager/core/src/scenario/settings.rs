@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Extended, Extension, NODE_REMOVE_AFTER};
+use shoal_proto::extension::{BOOT_ALONE, Extended, Extension, NODE_REMOVE_AFTER};
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::old::settings::{Below, OldLabel};
@@ -132,6 +132,7 @@ fn every_setting_is_treated_as_its_row_says_at_every_level() {
 fn every_setting_among_the_labels_of_a_container_gets_a_warning() {
     let of_service = ServiceSpec::extensions().map(|row| (row.label, "deploy.labels"));
     let of_cluster = ClusterSpec::extensions().map(|row| (row.label, "swarm update"));
+    let of_cluster = of_cluster.filter(|(label, _)| *label != BOOT_ALONE);
     for (label, cure) in of_service.chain(of_cluster) {
         let spec = with_task(replicated("web", 1), |task| {
             task.container.labels.insert(label.into(), "1".into());

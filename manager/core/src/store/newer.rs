@@ -67,11 +67,24 @@ fn extended<S: Extended>(spec: &S) -> S {
 
 fn raise_service(stored: &Service, level: u32) -> Option<Change> {
     let service = &inert::service(stored, level);
-    let raised = Service {
+    let mut raised = Service {
         spec: extended(&service.spec),
         previous_spec: service.previous_spec.as_deref().map(extended).map(Arc::new),
         ..service.clone()
     };
+    // A rollback takes these specs as they are, and would otherwise have a label without its effect.
+    let history = raised
+        .history
+        .iter_mut()
+        .map(|one| &mut Arc::make_mut(one).spec);
+    let proven = raised
+        .proven
+        .iter_mut()
+        .map(|one| &mut Arc::make_mut(one).spec);
+    for spec in history.chain(proven) {
+        *spec = extended(spec);
+    }
+
     let may_differ = level == FIRST_LEVEL && has_newer_fields(service);
     (may_differ || raised != *stored).then(|| Change::update(raised))
 }

@@ -253,14 +253,14 @@ pub(crate) fn join_request(body: model::JoinBody) -> Result<JoinRequest, ApiErro
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::extension::{ENCRYPT_NETWORKS, HOLD_LEVEL};
+    use shoal_proto::extension::{BOOT_ALONE, ENCRYPT_NETWORKS, HOLD_LEVEL, STORE_SECRETS};
 
     use super::*;
 
     #[test]
     fn only_its_own_label_switches_a_protection_off() {
         let one = |label: &str, value: &str| Labels::from([(label.to_owned(), value.to_owned())]);
-        for label in [ENCRYPT_NETWORKS, HOLD_LEVEL] {
+        for label in [ENCRYPT_NETWORKS, HOLD_LEVEL, BOOT_ALONE, STORE_SECRETS] {
             let base = one(label, "true");
             assert_eq!(labels(one("env", "prod"), &base)[label], "true");
             assert_eq!(labels(one(label, "false"), &base)[label], "false");

@@ -42,6 +42,8 @@ fn cluster() -> Object {
     cluster.spec.default_volume_affinity = Some(VolumeAffinity::Follow);
     cluster.spec.volume_bytes_per_second = Some(1);
     cluster.spec.excluded_subnets = vec!["10.1.0.0/16".parse().unwrap()];
+    cluster.spec.boots_alone = Some(true);
+    cluster.spec.secret_storage = Some(shoal_proto::alone::SecretStorage::All);
     cluster.first_level = 4;
     cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
@@ -124,6 +126,7 @@ fn service() -> Object {
     service.listens = true;
     service.spec.skips_port_wait = true;
     service.spec.lists_starting_tasks = true;
+    service.spec.needs_manager_to_boot = true;
     service.spec.stop_delay_ms = std::num::NonZeroU32::new(1);
     service.spec.schedule.cron = Some("@daily".into());
     service.spec.job_timeout = Some(Duration::from_secs(1));
@@ -194,6 +197,8 @@ fn task() -> Object {
     };
     task.status.is_interrupted = true;
     task.status.is_imported = true;
+    task.status.restarts = 1;
+    task.status.is_leaving = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

@@ -197,6 +197,9 @@ impl Restrict for Service {
         for former in &mut self.history {
             Arc::make_mut(former).spec.restrict(level);
         }
+        if let Some(proven) = &mut self.proven {
+            Arc::make_mut(proven).spec.restrict(level);
+        }
         self.update_status.restrict(level);
         if !Feature::Routes.is_in(level) {
             self.autoscaled = None;
@@ -338,6 +341,10 @@ impl Restrict for TaskStatus {
         }
         if !Feature::EndedTasks.is_in(level) {
             self.is_imported = false;
+        }
+        if !Feature::Alone.is_in(level) {
+            self.restarts = 0;
+            self.is_leaving = false;
         }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
