@@ -191,6 +191,8 @@ impl Inner {
 
             planned_at = now;
             planner.set_tenure(leading_since.elapsed());
+            let contact = self.dispatcher.standing().judging();
+            planner.set_contact(contact.map_or(Duration::ZERO, |(since, _)| since.elapsed()));
             let store = self.store();
             let planned = thread.run(move || {
                 let began = Instant::now();

@@ -20,6 +20,7 @@ mod backends;
 mod contents;
 mod message;
 mod record;
+mod restraints;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
 use crate::network::{encryption, old};
+use crate::slot::restraint::restraint;
 use crate::store::{Event, Store};
 
 pub use crate::dispatch::message::Message;
@@ -60,7 +62,11 @@ fn own_data(store: &Store, node: NodeId) -> (AssignmentSet, BTreeSet<NetworkId>)
     let tasks = store
         .tasks_of_node(node)
         .filter(|task| record::is_assigned(task));
-    put.extend(tasks.map(record::task).map(AssignmentItem::Task));
+    put.extend(
+        tasks
+            .map(|task| record::task(store, task))
+            .map(AssignmentItem::Task),
+    );
     put.extend(
         store
             .attachments_of_node(node)
@@ -303,8 +309,12 @@ impl Hub {
             self.network_record(old, *network, &mut per_node);
         }
 
+        for [before, after] in restraints::changed(old, &new, &touched) {
+            let versions = [Some(before), Some(after)];
+            touched.versions.entry(after.id).or_insert(versions);
+        }
         for (id, [before, after]) in &touched.versions {
-            self.own_task(*id, *before, *after, &mut per_node);
+            self.own_task(old, *id, *before, *after, &mut per_node);
         }
 
         for attachment in &touched.attachments {
@@ -387,6 +397,7 @@ impl Hub {
     /// Adds a changed task to the messages for its present node and for a node that it has left.
     fn own_task(
         &self,
+        old: &Store,
         id: TaskId,
         before: Option<&Arc<Task>>,
         after: Option<&Arc<Task>>,
@@ -403,13 +414,16 @@ impl Hub {
         }
         if let (Some(node), Some(task)) = (node_of(after), after)
             && self.sequences.contains_key(&node)
-            && !before.is_some_and(|old| record::is_same_assignment(old, task))
+            && !before.is_some_and(|known| {
+                record::is_same_assignment(known, task)
+                    && restraint(old, known) == restraint(&self.store, task)
+            })
         {
             per_node
                 .entry(node)
                 .or_default()
                 .tasks
-                .push(record::task(task));
+                .push(record::task(&self.store, task));
         }
     }
 

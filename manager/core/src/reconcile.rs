@@ -266,6 +266,8 @@ pub struct Planner {
     full_at: Timestamp,
     /// Time for which this manager has led; `None` if it does not matter.
     tenure: Option<Duration>,
+    /// Time for which this manager has been part of a majority; `None` if it does not matter.
+    contact: Option<Duration>,
     timers: BTreeMap<Due, Timestamp>,
     sources: BTreeSet<NodeId>,
 }
@@ -280,6 +282,12 @@ impl Planner {
     /// earlier time does not count as waiting for a lost node.
     pub const fn set_tenure(&mut self, tenure: Duration) {
         self.tenure = Some(tenure);
+    }
+
+    /// Tells the next pass for how long this manager has been part of a majority, which is zero while it is not. No node
+    /// could report to it before that. An election within a working majority does not end this time.
+    pub const fn set_contact(&mut self, contact: Duration) {
+        self.contact = Some(contact);
     }
 
     /// Checks the objects that changed since the last call and those whose timers have expired, and
@@ -303,6 +311,7 @@ impl Planner {
         self.timers.retain(|due, _| !dirty.covers(*due));
         let mut draft = Draft::new(store, now, ids);
         draft.tenure = self.tenure;
+        draft.contact = self.contact;
         dirty.sources.append(&mut self.sources);
         let plan = plan_draft(draft, &dirty);
         self.sources.clone_from(&plan.sources);

@@ -3,6 +3,7 @@
 //! [`trouble`] finds the faults that need a person. [`problems`], [`health`], [`diagnosis`], [`doctor`] and [`metrics`]
 //! are its views. [`incident`] turns changes into events.
 
+pub mod boot;
 pub mod diagnosis;
 pub mod doctor;
 pub mod health;

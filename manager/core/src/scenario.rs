@@ -1,6 +1,7 @@
 //! Tests of all planners together: each starts with a request or a failure and checks the reaction
 //! of the cluster.
 
+mod alone;
 mod attachment;
 mod deployment;
 mod diagnosis;

@@ -9,6 +9,7 @@ mod freshness;
 mod origin;
 pub(crate) mod reaper;
 pub(crate) mod restart;
+pub(crate) mod restraint;
 pub(crate) mod returning;
 mod slots;
 mod source;

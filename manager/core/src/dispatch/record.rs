@@ -22,6 +22,7 @@ use crate::network::allocator::former_networks;
 use crate::network::encryption::tunnel_of;
 use crate::network::hosts::{answers_probes, data_address};
 use crate::network::old;
+use crate::slot::restraint::restraint;
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.
@@ -38,8 +39,11 @@ pub(super) fn is_assigned(task: &Task) -> bool {
 
 /// Returns a task as its node has to see it. The node may return before the leader has decided about a task on
 /// standby. With the desired state `READY`, the agents of all releases leave its container as it is.
-pub(super) fn task(task: &Arc<Task>) -> Arc<Task> {
+pub(super) fn task(store: &Store, task: &Arc<Task>) -> Arc<Task> {
     let mut task = Arc::clone(task);
+    if let Some(found) = restraint(store, &task) {
+        Arc::make_mut(&mut task).restraint = Some(found);
+    }
     if task.is_on_standby {
         Arc::make_mut(&mut task).desired_state = TaskState::Ready;
     }

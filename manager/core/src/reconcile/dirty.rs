@@ -285,7 +285,11 @@ impl Dirty {
             || service.is_some_and(|service| service.is_rebalancing());
         // An update leaves a new task of an older spec alone until the scheduler has judged it.
         let is_refused = is_unplaced(after) && before.is_none_or(|old| !is_unplaced(old));
+        let conduct = |task: &Task| (task.status.restarts, task.status.is_leaving);
+        let is_news_for_update = before.is_some_and(|old| conduct(old) != conduct(after))
+            && service.is_some_and(|service| service.update_status.is_some());
         if is_moving
+            || is_news_for_update
             || (moved || !same || is_refused)
                 && service.is_some_and(|service| waits_for_task(service))
         {

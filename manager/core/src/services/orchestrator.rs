@@ -156,6 +156,7 @@ impl Keeper {
             service: &self.service,
             facts: &self.facts,
             now: draft.now,
+            contact: draft.contact,
         }
     }
 

@@ -34,7 +34,7 @@ pub(crate) fn advance(draft: &mut Draft<'_>, id: ServiceId, slots: &Slots) {
     let Some(mut service) = found.filter(|one| has_work(&draft.store, one)).cloned() else {
         return;
     };
-    let states = update::survey(&draft.store, &service, slots, draft.now);
+    let states = update::survey(draft, &service, slots);
     if update::has_new_failures(&service, &states) {
         return;
     }

@@ -46,6 +46,11 @@ pub(crate) fn crashed_at(task: &Task) -> Option<Timestamp> {
     }
 }
 
+/// Returns whether a task that an update has created was restarted in place. Such a task does not prove its spec.
+pub(crate) const fn has_failed_in_place(task: &Task) -> bool {
+    task.by_update && task.status.restarts > 0
+}
+
 pub(super) fn is_steady(task: &Task, now: Timestamp) -> bool {
     task.is_serving() && now.since(task.running_since) > CRASH_WINDOW
 }

@@ -14,7 +14,7 @@ use shoal_proto::spec::{PortConfig, TaskSpec};
 use shoal_proto::time::Timestamp;
 
 use super::Freshness;
-use super::crashes::is_steady;
+use super::crashes::{has_failed_in_place, is_steady};
 use crate::cluster::privileges::check_task;
 use crate::network::allocator::uses_ingress;
 use crate::slot::direction::{canaries, has_failed, is_paused, withholds_spec};
@@ -97,6 +97,7 @@ pub(crate) fn has_taken_over(store: &Store, service: &Arc<Service>, now: Timesta
         && runnable.peek().is_some()
         && runnable.all(|task| {
             is_steady(task, now)
+                && !has_failed_in_place(task)
                 && now.since(task.running_since) > monitor
                 && !freshness.is_dirty(store, task)
         })

@@ -463,6 +463,9 @@ impl Store {
         let mut after = Task::clone(before);
         if let Some(status) = status {
             after.status = status.clone();
+            // The status in a plan, or in the same batch of reports, may be older than the stored one.
+            after.status.restarts = status.restarts.max(before.status.restarts);
+            after.status.is_leaving &= !status.state.is_terminal();
         }
         after.desired_state = desired;
         after.is_on_standby = is_on_standby;

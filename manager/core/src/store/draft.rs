@@ -29,6 +29,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) now: Timestamp,
     /// See `Planner::set_tenure`.
     pub(crate) tenure: Option<Duration>,
+    /// See `Planner::set_contact`.
+    pub(crate) contact: Option<Duration>,
     pub(crate) ids: &'a mut dyn IdSource,
     /// See `Plan::sources`.
     pub(crate) sources: BTreeSet<NodeId>,
@@ -80,6 +82,7 @@ impl<'a> Draft<'a> {
             store: base.clone(),
             now,
             tenure: None,
+            contact: None,
             ids,
             sources: BTreeSet::new(),
             task_ids: Vec::new(),

@@ -20,6 +20,8 @@ pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
             status.cause,
             status.has_shared_volumes,
             status.shared_mounts,
+            status.restarts,
+            status.is_leaving,
         )
     };
     new.listens

@@ -62,6 +62,8 @@ pub(super) struct Rules<'r> {
     pub(super) service: &'r Arc<Service>,
     pub(super) facts: &'r Facts,
     pub(super) now: Timestamp,
+    /// See `Planner::set_contact`.
+    pub(super) contact: Option<Duration>,
 }
 
 fn stop<'a>(tasks: impl Iterator<Item = &'a Arc<Task>>) -> Option<Step<'a>> {
@@ -221,10 +223,12 @@ impl Rules<'_> {
     fn superseded<'a>(&self, slot: &SlotView<'a>) -> Vec<&'a Arc<Task>> {
         let has_others = slot.runnable().count() > 1 && self.blocked(slot).is_none();
         let is_taken_over = slot.new.iter().any(|task| {
-            task.status.state == TaskState::Running && !is_out(self.store, task, self.now)
+            task.status.state == TaskState::Running
+                && !task.status.is_leaving
+                && !is_out(self.store, task, self.now)
         });
         let reserve = || {
-            let select = || update::reserve(self.store, self.service, self.now);
+            let select = || update::reserve(self.store, self.service, self.now, self.contact);
             self.facts.reserve.get_or_init(select).map(|(id, _)| id)
         };
         Vec::from_iter(slot.old.iter().copied().filter(|task| {

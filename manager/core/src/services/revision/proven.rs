@@ -29,7 +29,10 @@ pub(super) fn for_next_update(
     let mut freshness = Freshness::new(service);
     let is_on_trial = is_unfinished(service)
         || service.proven.is_some() && runnable.any(|task| freshness.is_dirty(store, task));
-    if is_on_trial && !has_taken_over(store, service, now) {
+    // Only the planner ends an update that advances, because it knows whether the nodes could report.
+    let status = service.update_status.as_ref();
+    let is_advancing = status.is_some_and(|status| status.state.is_running());
+    if is_on_trial && (is_advancing || !has_taken_over(store, service, now)) {
         return service.proven.clone();
     }
 

@@ -22,7 +22,7 @@ impl Turns {
     pub(crate) fn of(draft: &Draft<'_>, service: &Arc<Service>) -> Self {
         let store = &draft.store;
         let slots = Slots::of(draft, service.id);
-        let mut states = update::survey(store, service, &slots, draft.now);
+        let mut states = update::survey(draft, service, &slots);
         // A slot that serves until its own move gets a turn must not keep that turn from others.
         let waits = |task: &Arc<Task>| {
             task.is_alive() && task.node_id.is_none() && stays_with_data(store, task)

@@ -125,10 +125,12 @@ pub(super) fn counts_as_failed(
     let early = task.running_since == Timestamp::ZERO
         || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
     match task.status.state {
+        // The node had no manager then, so nobody knows how long the task had run.
+        _ if task.status.restarts > 0 => true,
         // Without a restart, nobody learns whether the new version works.
         _ if task.status.is_interrupted => early && !should_restart(task, now),
         TaskState::Failed | TaskState::Rejected => early,
-        TaskState::Running if !task.status.can_serve() => {
+        TaskState::Running if task.status.cause() == Some(Cause::Unhealthy) => {
             task.meta.updated_at.since(task.running_since) <= monitor
         }
         TaskState::Complete => {

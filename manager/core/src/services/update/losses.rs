@@ -4,6 +4,9 @@
 //! One such loss says nothing about the new version, however many nodes it hits. But a version can take its machine
 //! down, for example by using up the memory, and would then go through the whole cluster. So the update pauses if a
 //! task that was created after one loss loses its node, too.
+//!
+//! While the managers are away, nodes restart failed containers in place, and the monitoring periods pass on the clock.
+//! So the leader waits for the reports of the nodes before it trusts a status from before its outage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +28,10 @@ use crate::store::plan::Due;
 
 /// Time after an election in which the nodes may still be booting.
 const BOOTING: Duration = Duration::from_secs(60);
+/// Time after an outage of the managers in which a node connects again, or else is found silent.
+const RECONNECTING: Duration = Duration::from_secs(15);
+/// Time from the report that a node is ready until the statuses of its tasks are stored.
+const REPORTING: Duration = Duration::from_secs(2);
 
 /// Returns the status of an advancing update if it has changed by the loss of a node, or by a task that has lasted
 /// since. This has to precede the replacement of lost tasks.
@@ -92,7 +99,8 @@ fn rest_of_probation(
     tasks: &[&Arc<Task>],
 ) -> Option<Duration> {
     let serving = tasks.iter().filter(|task| task.is_serving());
-    let starts = serving.filter_map(|task| watched_since(&draft.store, task, draft.now));
+    let starts =
+        serving.filter_map(|task| watched_since(&draft.store, task, draft.now, draft.contact));
     let watched = draft
         .now
         .since(starts.min()?)
@@ -101,13 +109,52 @@ fn rest_of_probation(
 }
 
 /// Returns the time from which a task is monitored. It begins again when the task's node returns. Returns `None` for a
-/// running task whose node is silent, because that task may be dead.
-pub(super) fn watched_since(store: &Store, task: &Task, now: Timestamp) -> Option<Timestamp> {
+/// running task whose node is silent, shuts down or has yet to report, because that task may be dead.
+pub(super) fn watched_since(
+    store: &Store,
+    task: &Task,
+    now: Timestamp,
+    contact: Option<Duration>,
+) -> Option<Timestamp> {
     let node = store.node_of(task);
     match node.filter(|_| task.is_serving() && store.allows(Feature::Interruptions)) {
-        Some(node) if node.status.silent => None,
+        Some(node) if node.status.silent || task.status.is_leaving => None,
+        Some(_) if reported_at(store, task, now, contact).is_some() => None,
         Some(node) if node.status.since <= now => Some(task.running_since.max(node.status.since)),
         _ => Some(task.running_since),
+    }
+}
+
+/// Returns the time by which the node will have reported a task that ran through an outage of the managers; `None` if
+/// the stored status can be trusted. See `Planner::set_contact` for `contact`.
+fn reported_at(
+    store: &Store,
+    task: &Task,
+    now: Timestamp,
+    contact: Option<Duration>,
+) -> Option<Timestamp> {
+    let contact =
+        contact.filter(|contact| task.is_serving() && now.since(task.running_since) > *contact)?;
+    let node = store
+        .node_of(task)
+        .filter(|_| store.allows(Feature::Alone))?;
+
+    // A node that was silent after the outage is stored as ready before its statuses arrive.
+    let changed_at = Some(node.meta.updated_at).filter(|at| *at <= now);
+    let reported = changed_at.map_or(now, |at| at.after(REPORTING));
+    let connected = now.after(RECONNECTING.saturating_sub(contact));
+    Some(reported.max(connected)).filter(|at| *at > now)
+}
+
+/// Asks for another pass when the next of the statuses that an update waits for can be trusted.
+pub(super) fn await_reports(draft: &mut Draft<'_>, service: &Service, slots: &Slots) {
+    let new = slots
+        .tasks()
+        .iter()
+        .filter(|task| is_of_update(service, task));
+    let times = new.filter_map(|task| reported_at(&draft.store, task, draft.now, draft.contact));
+    if let Some(at) = times.min() {
+        draft.wake(Due::Service(service.id), at);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The phase of each slot in an update.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::{Availability, UpdateConfig};
@@ -14,6 +15,7 @@ use crate::slot::SlotView;
 use crate::slot::{Eligible, Freshness, Slots, newest};
 use crate::store::Store;
 use crate::store::constraint::all_match;
+use crate::store::draft::Draft;
 use crate::store::fate::began;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,17 +86,19 @@ impl<'a> SlotState<'a> {
 
 /// Classifies all slots of a service.
 pub(crate) fn survey<'a>(
-    store: &Store,
+    draft: &Draft<'_>,
     service: &Arc<Service>,
     slots: &'a Slots,
-    now: Timestamp,
 ) -> Vec<SlotState<'a>> {
+    let store = &draft.store;
+    let now = draft.now;
     let classifier = Classifier {
         store,
         service,
         config: config(service),
         eligible: Eligible::new(service),
         now,
+        contact: draft.contact,
     };
     let mut freshness = Freshness::new(service);
     let views = slots
@@ -109,6 +113,7 @@ struct Classifier<'s> {
     config: UpdateConfig,
     eligible: Eligible,
     now: Timestamp,
+    contact: Option<Duration>,
 }
 
 impl Classifier<'_> {
@@ -179,7 +184,7 @@ impl Classifier<'_> {
 
     fn phase_of(&self, task: &Task) -> (Phase<'static>, Option<Timestamp>) {
         let since = task.running_since;
-        let Some(watched) = watched_since(self.store, task, self.now) else {
+        let Some(watched) = watched_since(self.store, task, self.now, self.contact) else {
             return (Phase::Starting, Some(since));
         };
         let until = watched.after(self.config.monitor);

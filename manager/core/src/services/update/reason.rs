@@ -22,6 +22,10 @@ pub(crate) fn error(task: &Task) -> String {
     let status = &task.status;
     match status.state {
         _ if !status.error.is_empty() => status.error.clone(),
+        _ if status.restarts > 0 => {
+            "the container failed while its node had no manager, and was restarted in place"
+                .to_owned()
+        }
         TaskState::Complete => "the container exited, but it has to keep running".to_owned(),
         _ if task.desired_state == TaskState::Shutdown && !has_ended_by_itself(task) => {
             "its node became unavailable before the task was known to run".to_owned()

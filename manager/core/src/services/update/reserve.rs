@@ -1,6 +1,7 @@
 //! Keeps the last old task of a start-first update until a new one has outlived the monitoring period.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Service;
@@ -21,6 +22,7 @@ pub(crate) fn reserve(
     store: &Store,
     service: &Arc<Service>,
     now: Timestamp,
+    contact: Option<Duration>,
 ) -> Option<(TaskId, Timestamp)> {
     if order(service) != UpdateOrder::StartFirst {
         return None;
@@ -41,7 +43,7 @@ pub(crate) fn reserve(
         // A task on a silent node proves nothing for now.
         let starts = new
             .iter()
-            .map(|task| watched_since(store, task, now).unwrap_or(now));
+            .map(|task| watched_since(store, task, now, contact).unwrap_or(now));
         ends.extend(starts.map(|start| start.after(monitor)));
         old.retain(|old| !new.iter().any(|new| shares_volume(old, new)));
         candidates.extend(old);

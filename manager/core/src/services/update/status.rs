@@ -42,9 +42,10 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
     if let Some(status) = losses::judge(draft, &service, slots) {
         service = set_status(draft, &service, status);
     }
+    losses::await_reports(draft, &service, slots);
 
     let mut status = service.update_status.clone().unwrap_or_default();
-    let states = survey(&draft.store, &service, slots, draft.now);
+    let states = survey(draft, &service, slots);
     let culprits = Vec::from_iter(states.iter().filter_map(SlotState::culprit));
     if culprits.len() as u64 > status.failed_slots {
         status.failed_slots = culprits.len() as u64;
@@ -73,7 +74,7 @@ pub(crate) fn keep_delay(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &
     else {
         return;
     };
-    let states = survey(&draft.store, service, slots, draft.now);
+    let states = survey(draft, service, slots);
     let ends = states.iter().filter_map(|state| state.rests_until);
     status.next_batch_at = ends.fold(status.next_batch_at, Timestamp::max);
     set_status(draft, service, status);
@@ -112,7 +113,7 @@ fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) -> Option
         return None;
     }
 
-    let mut old = survey(&draft.store, service, slots, draft.now);
+    let mut old = survey(draft, service, slots);
     old.retain(|state| state.slot.is_outdated && state.phase != Phase::Excluded);
     // After an update with the failure action "continue", old tasks may still be running while
     // the new ones crash. These old tasks alone must not start another update.
