@@ -33,7 +33,7 @@ pub(crate) use self::payload::{config, payload_spec, secret, secret_spec};
 pub(crate) use self::service::{
     insert_defaults, job_status, service, service_spec, service_spec_json,
 };
-pub(crate) use self::task::{generic_json, task};
+pub(crate) use self::task::{error_with_restarts, generic_json, task};
 use crate::error::ApiError;
 
 /// Looks up the objects that a spec refers to.

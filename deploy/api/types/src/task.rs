@@ -178,6 +178,9 @@ pub struct TaskStatus {
     /// Whether the task waits for an address on a full network that cannot grow. Docker lacks this member.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_address: bool,
+    /// Shoal's own: the number of times that the node has restarted the failed container while it had no manager.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_status: Option<ContainerStatus>,
     pub port_status: PortStatus,

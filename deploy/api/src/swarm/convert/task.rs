@@ -326,6 +326,7 @@ pub(crate) fn task<'a>(
             err: task_error(task),
             lacks_address: status.cause == Some(shoal_proto::cause::Cause::NoAddress)
                 && task.desired_state <= shoal_proto::task_state::TaskState::Running,
+            restarts: status.restarts,
             container_status: status
                 .container
                 .as_ref()
@@ -355,11 +356,22 @@ pub(crate) fn task<'a>(
     }
 }
 
+/// Returns the error of a task, followed by the number of its restarts in place.
+pub(crate) fn error_with_restarts(task: &Task) -> String {
+    let error = &task.status.error;
+    let separator = if error.is_empty() { "" } else { "; " };
+    match task.status.restarts {
+        0 => error.clone(),
+        1 => format!("{error}{separator}restarted in place once"),
+        count => format!("{error}{separator}restarted in place {count} times"),
+    }
+}
+
 /// The error is the only text of a task that the stock CLI shows, so it also tells of data that was left behind.
 fn task_error(task: &Task) -> String {
-    let error = &task.status.error;
+    let error = error_with_restarts(task);
     let Some(node) = &task.data_left_on else {
-        return error.clone();
+        return error;
     };
     let separator = if error.is_empty() { "" } else { "; " };
     format!(
@@ -381,6 +393,19 @@ mod tests {
         assert_eq!(ports(&one), 1);
         one.status.state = shoal_proto::task_state::TaskState::Shutdown;
         assert_eq!(ports(&one), 0);
+    }
+
+    #[test]
+    fn restarts_in_place_are_a_number_and_a_text() {
+        let mut one = Task::default();
+        let shown = |one: &Task| serde_json::to_value(task(one, |_| None).status).unwrap();
+        assert!(shown(&one).get("Restarts").is_none() && shown(&one).get("Err").is_none());
+
+        one.status.restarts = 2;
+        assert_eq!(shown(&one)["Restarts"], 2);
+        assert_eq!(shown(&one)["Err"], "restarted in place 2 times");
+        one.status.error = "exit".to_owned();
+        assert_eq!(shown(&one)["Err"], "exit; restarted in place 2 times");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
 use crate::swarm::access::Cluster;
+use crate::swarm::convert::error_with_restarts;
 use crate::swarm::find;
 use crate::swarm::model::{TaskPhase, TaskSummaries, TaskSummary};
 
@@ -84,7 +85,7 @@ fn summary(store: &Store, task: &Task, phase: TaskPhase) -> TaskSummary {
         phase,
         state: task.status.state.as_str(),
         since: task.status.timestamp.to_string(),
-        error: task.status.error.clone(),
+        error: error_with_restarts(task),
     }
 }
 
