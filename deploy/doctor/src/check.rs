@@ -146,6 +146,19 @@ checks! {
     LEVEL_HELD = "level-held", Note,
         "the level is held for the way back from an upgrade: finish it once you trust the release";
 
+    // Reboots without managers
+    BOOT_OFF = "boot-off", Note,
+        "a node that reboots while the managers are away starts no tasks";
+    BOOT_SECRETS = "boot-secrets", Note,
+        "services would not come back after a reboot without managers, because nodes do not store \
+         secrets; a disk that stores them reveals them";
+    BOOT_VOLUME = "boot-volume", Note,
+        "a service would not come back after a reboot without managers, because another node may \
+         write its data";
+    BOOT_NETWORK = "boot-network", Note,
+        "after a reboot without managers, tasks on encrypted networks reach only their own node: \
+         keep a majority of the managers on separate power";
+
     // Volumes
     VOLUME_DEFAULT = "volume-default", Note,
         "by default, a single replica starts without its data if its node is lost";

@@ -2,6 +2,7 @@
 
 mod answer;
 mod backup_passwords;
+mod boot;
 mod clocks;
 mod managers;
 mod passwords;
@@ -23,6 +24,7 @@ use shoal_proto::time::Timestamp;
 
 pub use self::answer::{Answer, FailedDial};
 pub use self::backup_passwords::PasswordFault;
+pub use self::boot::Boot;
 pub use self::clocks::Offset;
 pub use self::paths::plan_dials;
 use crate::certificate::Validity;
@@ -47,6 +49,8 @@ pub struct Cluster {
     pub default_affinity: Option<VolumeAffinity>,
     /// Whether the cluster's state goes to a backup target, whose failures are among the troubles.
     pub has_state_target: bool,
+    /// `None` while the cluster's level lets no node boot alone.
+    pub boot: Option<Boot>,
     /// By the name of the backup target.
     pub backup_passwords: BTreeMap<String, PasswordFault>,
     /// The faults that the manager has found in its store.
@@ -129,6 +133,7 @@ impl Cluster {
     pub fn check(&self) -> Report {
         let mut findings = Vec::from_iter(self.nodes.values().flat_map(Node::own_findings));
         findings.extend(managers::check(self));
+        findings.extend(boot::check(self));
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
         findings.extend(services::check(self));

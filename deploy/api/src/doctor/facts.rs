@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_doctor::cluster::{Cluster, Manager, Node, Outcome, Overlay, PasswordFault, Service};
+use shoal_doctor::cluster::{
+    Boot, Cluster, Manager, Node, Outcome, Overlay, PasswordFault, Service,
+};
 use shoal_doctor::{Finding, Object, Severity, Validity};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
 use shoal_manager_core::network::encryption;
-use shoal_manager_core::report::{doctor, trouble};
+use shoal_manager_core::report::{boot, doctor, trouble};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
@@ -54,6 +56,10 @@ impl View {
             cluster.backup_passwords = (stored.backup_targets.iter())
                 .filter_map(|(name, one)| Some((name.clone(), PasswordFault::of(one)?)))
                 .collect();
+            cluster.boot = self.store.allows(Feature::Alone).then(|| Boot {
+                is_on: stored.boots_alone(),
+                obstacles: boot::obstacles(&self.store),
+            });
             cluster.users = stored.users.clone();
             cluster.data_path_port = stored.pools.data_path_port;
         }

@@ -56,7 +56,7 @@ fn without_var(path: &Path) -> PathBuf {
 
 impl Service {
     /// Returns a finding that `service update` cures with `flags`, and a stack's file with `keys` of the service.
-    fn found(&self, check: Check, detail: &str, flags: &str, keys: &str) -> Finding {
+    pub(super) fn found(&self, check: Check, detail: &str, flags: &str, keys: &str) -> Finding {
         let cure = format!("shoal service update {flags} {}", quote(&self.spec.name));
         Finding {
             file_cure: service_key(&self.spec).map(|name| nested(&["services", name], keys)),
