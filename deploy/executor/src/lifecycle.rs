@@ -92,9 +92,9 @@ pub fn start_agent(
     tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
     let watching = Arc::clone(&networks.host).run(handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(watching));
-    let routes = Arc::clone(&networks.routes).run(Arc::clone(&networks.host));
+    let routes = Arc::clone(&networks.routes).run(Arc::clone(&networks.host), handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(routes));
-    let probes = probes::run(engine.clone(), handle.clone());
+    let probes = probes::run(engine.clone(), handle.clone(), Arc::clone(&networks.routes));
     tracker.spawn(stop.clone().run_until_cancelled_owned(probes));
     tracker.spawn(stop.run_until_cancelled_owned(labels));
 

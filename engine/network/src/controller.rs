@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use shoal_engine_sys::netns;
-use shoal_proto::assignment::NetworkRecord;
+use shoal_proto::assignment::{EndpointOwner, NetworkRecord};
 use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
@@ -539,6 +539,14 @@ impl NetworkController {
     /// Returns whether results of [`Self::probe_tasks`] are in use.
     pub fn has_probes(&self) -> bool {
         self.core.state.lock().tally.round() > 0
+    }
+
+    /// Returns the tasks on the routing mesh that [`Self::probe_tasks`] has found silent.
+    pub fn silent_on_mesh(&self) -> BTreeSet<EndpointOwner> {
+        let state = self.core.state.lock();
+        let mesh = state.joined_ingress().map(|(_, mesh)| mesh.record.id);
+        let silent = mesh.and_then(|id| state.silent.get(&id));
+        silent.cloned().unwrap_or_default()
     }
 
     /// Drops the results of [`Self::probe_tasks`].

@@ -1,5 +1,6 @@
 //! Lets the node check the tasks on its networks itself while it has no session with a manager.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_agent::AgentHandle;
@@ -7,13 +8,15 @@ use shoal_engine::Engine;
 use shoal_proto::error::Failure;
 use tokio::time::{Instant, timeout};
 
+use super::routes::Routes;
+
 /// Time without a session before the checks begin. The election of a leader takes less.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Time for which the checks continue in a new session. The managers need it to find the failed nodes.
 const HANDOVER: Duration = Duration::from_secs(30);
 
 /// Runs until the agent ends. The caller may drop the future.
-pub(crate) async fn run(engine: Engine, agent: AgentHandle) {
+pub(crate) async fn run(engine: Engine, agent: AgentHandle, routes: Arc<Routes>) {
     let networks = engine.networks().controller().clone();
     let mut session = agent.session();
     loop {
@@ -32,12 +35,14 @@ pub(crate) async fn run(engine: Engine, agent: AgentHandle) {
         let mut end = Instant::now() + HANDOVER;
         while Instant::now() < end {
             report(networks.probe_tasks().await);
+            routes.avoid(networks.silent_on_mesh());
             if !session.borrow().connected {
                 end = Instant::now() + HANDOVER;
             }
         }
 
         report(networks.forget_probes().await);
+        routes.avoid(networks.silent_on_mesh());
     }
 }
 

@@ -5,7 +5,8 @@
 //! tasks. So a request for a task on another node goes to that node's proxy, in TLS: the *hop*. Its listener is on the
 //! node's address in the mesh, so firewalls need no new rule.
 //!
-//! Until a manager has sent a state, the loop leaves the proxy of an earlier daemon alone.
+//! Until the agent has a state, the loop leaves the proxy of an earlier daemon alone. Each turn of the loop confirms the
+//! table if the node has a session, so the proxy takes a daemon that hangs for one that has ended.
 
 mod table;
 
@@ -14,8 +15,10 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_agent::AgentHandle;
 use shoal_agent::assignments::NetworkView;
 use shoal_engine::network::NetworkController;
+use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::route::{HOP_PORT, HTTP_PORT, HTTPS_PORT};
@@ -25,7 +28,8 @@ use tokio::time::{Instant, sleep};
 
 use super::host_network::HostWatch;
 
-/// Period in which a port that was taken is tried again, and a new router of the mesh gets its listener.
+/// Period in which a port that was taken is tried again, and a new router of the mesh gets its listener. It must be
+/// well below `shoal_proxy::limits::TABLE_CURRENT`.
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// The part of the proxy's table that a stopping task has to know.
@@ -57,6 +61,8 @@ pub(crate) struct Routes {
     /// The last state that the kernel has got.
     pub(crate) view: watch::Sender<Option<Arc<NetworkView>>>,
     pub(crate) served: watch::Sender<Served>,
+    /// The tasks that do not answer the node's pings.
+    silent: watch::Sender<BTreeSet<EndpointOwner>>,
 }
 
 /// The listener for the proxies of other nodes.
@@ -73,11 +79,20 @@ impl Routes {
             node,
             view: watch::Sender::new(None),
             served: watch::Sender::default(),
+            silent: watch::Sender::default(),
         }
     }
 
+    /// Sends requests to these tasks only if no other task can take them.
+    pub(crate) fn avoid(&self, silent: BTreeSet<EndpointOwner>) {
+        self.silent
+            .send_if_modified(|known| std::mem::replace(known, silent) != *known);
+    }
+
     /// Runs until the caller drops the future. The proxy then goes on with its last table.
-    pub(crate) async fn run(self: Arc<Self>, host: Arc<HostWatch>) {
+    pub(crate) async fn run(self: Arc<Self>, host: Arc<HostWatch>, agent: AgentHandle) {
+        let session = agent.session();
+        let mut verdicts = self.silent.subscribe();
         let mut views = self.view.subscribe();
         let mut hop = Hop {
             listener: self.proxy.hop_listener().await,
@@ -86,10 +101,16 @@ impl Routes {
         let mut is_stopped = false;
         loop {
             let view = views.borrow_and_update().clone();
-            let wanted = view.as_deref().map(|view| self.wanted(view));
+            let silent = verdicts.borrow_and_update().clone();
+            let has_session = session.borrow().connected;
+            let lacks_keys = view.as_ref().is_some_and(|view| view.lacks_keys);
+            let wanted = view
+                .as_deref()
+                .map(|view| self.wanted(view, &silent, has_session));
             let result = match wanted {
                 None => Ok(()),
-                Some(None) if is_stopped => Ok(()),
+                // A stored state may lag, and no successor would get the keys of a surviving proxy.
+                Some(None) if is_stopped || lacks_keys => Ok(()),
                 Some(None) => {
                     hop.listener = None;
                     self.served.send_replace(Served::default());
@@ -105,6 +126,7 @@ impl Routes {
             let is_idle = is_stopped || view.is_none();
             tokio::select! {
                 _ = views.changed() => {}
+                _ = verdicts.changed() => {}
                 () = sleep(PERIOD), if !is_idle => {}
                 () = self.proxy.ended(), if !is_idle => {}
             }
@@ -112,16 +134,22 @@ impl Routes {
     }
 
     /// Returns `None` if the node needs no proxy.
-    fn wanted(&self, view: &NetworkView) -> Option<Wanted> {
+    fn wanted(
+        &self,
+        view: &NetworkView,
+        silent: &BTreeSet<EndpointOwner>,
+        has_session: bool,
+    ) -> Option<Wanted> {
         let settings = view.proxy.as_deref()?;
         if !settings.serves && !table::has_tasks_on(view, self.node) {
             return None;
         }
 
         Some(Wanted {
-            table: table::build(view, settings, self.node, |addr| {
+            table: table::build(view, settings, self.node, silent, |addr| {
                 self.networks.mesh_address(addr)
             }),
+            is_current: has_session && !view.lacks_keys,
             certificates: view.certificates.clone(),
             public: settings.serves.then_some(Ports {
                 http: HTTP_PORT,

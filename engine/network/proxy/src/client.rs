@@ -13,11 +13,11 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_proto::requests::NodeCounts;
 use tokio::sync::{Mutex, Notify};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::supervisor::{Error, Supervisor};
 use crate::limits;
-use crate::table::Wanted;
+use crate::table::{Keys, Wanted};
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -58,8 +58,22 @@ impl Proxy {
         self.run(|supervisor| supervisor.apply(wanted)).await
     }
 
+    /// Fails the readiness check from now on, while requests are still served. Returns when the
+    /// balancers have had time to notice, at the latest after [`limits::SHUTDOWN_NOTICE`].
+    pub async fn announce_shutdown(&self) {
+        match self.run(Supervisor::announce_shutdown).await {
+            Ok(notice) if notice.is_zero() => {}
+            Ok(notice) => {
+                tracing::info!(?notice, "waiting for load balancers to notice the shutdown");
+                sleep(notice).await;
+            }
+            Err(failure) => tracing::warn!(%failure, "cannot tell load balancers of the shutdown"),
+        }
+    }
+
     /// Closes all listeners, also those of a process that an earlier daemon has left. Open requests
-    /// finish afterwards.
+    /// finish afterwards. After [`Self::announce_shutdown`], this waits for them, for at most
+    /// [`limits::SHUTDOWN_REQUESTS`].
     pub async fn stop(&self) -> Result<(), Failure> {
         self.run(Supervisor::stop).await
     }
@@ -75,6 +89,11 @@ impl Proxy {
     /// Returns the default value if no process of this program runs.
     pub async fn counts(&self) -> Result<NodeCounts, Failure> {
         self.run(Supervisor::counts).await
+    }
+
+    /// Returns the default value if no process serves, or only one of release 0.4.
+    pub async fn keys(&self) -> Result<Keys, Failure> {
+        self.run(Supervisor::keys).await
     }
 
     /// Returns the hop's listener of the last `apply`, or that of an earlier daemon's process, which

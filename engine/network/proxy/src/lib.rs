@@ -5,7 +5,8 @@
 //! daemon restarts.
 //!
 //! A request passes `server` (connections, TLS), `request` (matching, rewriting, retries) and
-//! `target` (connections to one task, perhaps through the `hop`). All bounds are in [`limits`].
+//! `target` (connections to one task, perhaps through the `hop`). `readiness` answers the checks of
+//! load balancers. All bounds are in [`limits`].
 //!
 //! ## Design notes
 //! - Each worker thread has its own runtime and its own connections to tasks, so a request never
@@ -23,6 +24,7 @@ pub mod limits;
 mod meter;
 mod process;
 mod protocol;
+mod readiness;
 mod request;
 mod routing;
 mod server;
@@ -35,4 +37,4 @@ mod tls;
 pub use client::{Options, Proxy};
 pub use process::main;
 pub use request::check::check_request;
-pub use table::{Backend, Place, Ports, Service, Table, Wanted};
+pub use table::{Backend, Keys, Place, Ports, Service, Table, Wanted};

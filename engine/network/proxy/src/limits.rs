@@ -75,9 +75,31 @@ pub const POOL_IDLE: Duration = Duration::from_secs(1);
 /// Age after which a connection to a task gets no new request. Otherwise a busy connection through
 /// a retired proxy on another node would be cut at the end of [`RETIREMENT`].
 pub const POOL_AGE: Duration = Duration::from_secs(60);
+/// Time after which a request through the hop takes a new connection, although one is idle. Only the
+/// answer to a new one tells that the task's node has dropped the task.
+pub const HOP_RECHECK: Duration = Duration::from_secs(1);
 /// Connections to the hop that have not shown the cluster's certificate yet.
 pub const HOP_STRANGERS: usize = 1024;
 pub const HOP_STRANGERS_OF_ADDRESS: usize = 256;
+
+// The readiness check.
+
+/// Time for which a table is current after the daemon has confirmed it. An election takes less.
+pub const TABLE_CURRENT: Duration = Duration::from_secs(12);
+/// Pause between two searches for a task in reach, while the table is stale.
+pub const SEARCH_PAUSE: Duration = Duration::from_secs(3);
+/// Time after which a search that has found no task yet fails the check.
+pub const SEARCH: Duration = Duration::from_secs(10);
+/// Connections that a search opens at one time.
+pub const SEARCH_WIDTH: usize = 64;
+/// Clients whose intervals between checks are observed.
+pub const CHECKERS: usize = 256;
+/// Time after its last check in which a client counts as a balancer.
+pub const CHECKER_KEPT: Duration = Duration::from_secs(75);
+/// Longest time that balancers get to notice the shutdown of the machine.
+pub const SHUTDOWN_NOTICE: Duration = Duration::from_secs(20);
+/// Longest time for which the shutdown of the machine waits for open requests.
+pub const SHUTDOWN_REQUESTS: Duration = Duration::from_secs(10);
 
 // The process.
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use self::control::Control;
 use crate::client::program_id;
 use crate::protocol::{SOCKET_ENDING, path_of};
+use crate::readiness;
 use crate::server::Server;
 
 pub(crate) const THREADS_VARIABLE: &str = "SHOAL_PROXY_THREADS";
@@ -124,6 +125,7 @@ async fn supervise(
 ) -> io::Result<()> {
     let listener = tokio::net::UnixListener::from_std(listener)?;
     serve_daemon(&control, first)?;
+    tokio::spawn(readiness::watch(Arc::clone(&control.server)));
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 

@@ -5,8 +5,9 @@
 //!
 //! The daemon and a process can be of different releases. The framing, [`Request::Hello`],
 //! [`Request::Retire`], [`Request::Stop`] and their responses must stay readable for all of them.
-//! [`Request::Table`] goes to any process of the same [`VERSION`], and all other requests only to a
-//! process of the same program.
+//! [`Request::Table`] goes to any process of the same [`VERSION`], and so do [`Request::Standing`] and
+//! [`Request::Keys`] if it has [`Hello::works_alone`]. All other requests go only to a process of the
+//! same program.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
@@ -14,6 +15,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -25,7 +27,7 @@ use shoal_proto::codec;
 use shoal_proto::requests::NodeCounts;
 use shoal_proto::route::CertificateRecord;
 
-use crate::table::Table;
+use crate::table::{Keys, Table};
 
 /// The version of [`Table`].
 pub(crate) const VERSION: u32 = 1;
@@ -39,7 +41,8 @@ pub(crate) enum Request {
     Hello,
     /// Closes the listeners. The process serves its open connections, and ends with the last one.
     Retire,
-    /// Retires the process and empties its table. Only open requests finish.
+    /// Retires the process and empties its table. Only open requests finish. While the machine shuts
+    /// down, they keep the table for their further attempts.
     Stop,
     Table(Arc<Table>),
     Certificates(Vec<Arc<CertificateRecord>>),
@@ -48,6 +51,17 @@ pub(crate) enum Request {
     /// The current and the older file of the access log come with the message.
     AccessLog,
     Counts,
+    Standing(Standing),
+    Keys,
+}
+
+/// The facts about the node that the readiness check needs.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Standing {
+    /// Confirms the table. Without it, the last confirmation runs out.
+    pub(crate) is_current: bool,
+    pub(crate) is_shutting_down: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,6 +70,9 @@ pub(crate) enum Response {
     /// The request has taken effect, except for the parts that the messages name.
     Done(Vec<String>),
     Counts(NodeCounts),
+    /// Answers [`Request::Standing`] with the time that balancers need to notice a failing check.
+    Notice(Duration),
+    Keys(Keys),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -65,6 +82,8 @@ pub(crate) struct Hello {
     /// Identifies the file from which the process was started.
     pub(crate) program: String,
     pub(crate) is_retired: bool,
+    /// Whether the process knows [`Standing`], [`Keys`] and tables without keys. Release 0.4 does not.
+    pub(crate) works_alone: bool,
     /// The listeners that come with the message.
     pub(crate) listeners: Vec<Role>,
 }

@@ -27,6 +27,7 @@ use self::rewrite::{compact, rewrite_request, rewrite_response};
 use self::upload::Upload;
 use crate::access_log::Line;
 use crate::limits;
+use crate::readiness::READY_PATH;
 use crate::routing::Destination;
 use crate::server::connection::Connection;
 
@@ -80,24 +81,29 @@ fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Rou
     let mut line = (routing.settings.has_access_log).then(|| Line::new(&head, origin, arrived));
     let is_from_http2 = head.version == Version::HTTP_2;
 
-    let admitted =
-        decide(&head, origin, &routing.sites, &routing.settings).and_then(|destination| {
-            if let Some(line) = &mut line {
-                line.service = Some(destination.service_name.clone());
-            }
-            let open = Arc::new(connection.open_request(origin)?);
-            let has_unknown_length = !body.is_end_stream() && body.size_hint().exact().is_none();
-            let client = &connection.address_text;
-            rewrite_request(
-                &mut head,
-                &destination.route,
-                origin,
-                client,
-                has_unknown_length,
-            )
-            .map_err(|_| BAD_TARGET)?;
-            Ok((Arc::clone(destination), open))
-        });
+    let readiness = &connection.server.readiness;
+    let decided = match head.uri.path() {
+        // Balancers often check without a host.
+        READY_PATH => Err(readiness.answer(&routing, origin.address, arrived)),
+        _ => decide(&head, origin, &routing.sites, &routing.settings),
+    };
+    let admitted = decided.and_then(|destination| {
+        if let Some(line) = &mut line {
+            line.service = Some(destination.service_name.clone());
+        }
+        let open = Arc::new(connection.open_request(origin)?);
+        let has_unknown_length = !body.is_end_stream() && body.size_hint().exact().is_none();
+        let client = &connection.address_text;
+        rewrite_request(
+            &mut head,
+            &destination.route,
+            origin,
+            client,
+            has_unknown_length,
+        )
+        .map_err(|_| BAD_TARGET)?;
+        Ok((Arc::clone(destination), open))
+    });
     let (destination, open) = admitted.inspect_err(|reply| {
         if let Some(mut line) = line.take() {
             line.status = reply.status().as_u16();

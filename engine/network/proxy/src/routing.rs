@@ -22,6 +22,10 @@ pub(crate) struct Routing {
     pub(crate) sites: Sites<Arc<Destination>>,
     /// `None` without a usable certificate. Tasks behind other proxies are then unavailable.
     pub(crate) hop: Option<Arc<Hop>>,
+    /// Whether this table or an earlier one has come with the cluster's keys.
+    pub(crate) has_keys: bool,
+    /// Whether a route has HTTPS.
+    pub(crate) needs_certificates: bool,
     targets: HashMap<(TaskId, u16, Place), Arc<Target>>,
     /// The targets that other proxies may ask for.
     local: HashMap<(TaskId, u16), Arc<Target>>,
@@ -69,6 +73,7 @@ impl Routing {
             _ => Hop::new(pair).map(Arc::new),
         });
         let (hop, refusal) = match hop.transpose() {
+            Ok(None) if table.lacks_keys => (self.hop.clone(), None),
             Ok(hop) => (hop, None),
             Err(error) => (
                 None,
@@ -79,6 +84,7 @@ impl Routing {
         let mut next = Self {
             settings: table.settings,
             hop,
+            has_keys: self.has_keys || !table.lacks_keys,
             ..Self::default()
         };
         meters.note_table(&table.services, Instant::now());
@@ -90,6 +96,7 @@ impl Routing {
 
     fn add(&mut self, service: &Service, before: &Self, meters: &mut Meters, workers: usize) {
         for (index, route) in service.routes.iter().enumerate() {
+            self.needs_certificates |= !route.is_plain;
             let mut targets = Vec::new();
             for task in &service.tasks {
                 let is_reachable = self.hop.is_some() || !matches!(task.place, Place::Hop(_));
@@ -103,6 +110,7 @@ impl Routing {
                 let target = self.targets.entry(key);
                 let target = target
                     .or_insert_with(|| before.targets.get(&key).cloned().unwrap_or_else(create));
+                target.set_silent(task.is_silent);
                 if matches!(task.place, Place::Local(_)) {
                     self.local.insert((task.id, port), Arc::clone(target));
                 }
@@ -138,6 +146,10 @@ impl Routing {
 
     pub(crate) fn local_target(&self, task: TaskId, port: u16) -> Option<Arc<Target>> {
         self.local.get(&(task, port)).cloned()
+    }
+
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+        self.targets.values()
     }
 
     pub(crate) fn sweep(&self, now: Instant) {

@@ -23,8 +23,9 @@ use tokio_util::sync::CancellationToken;
 use self::quota::Quota;
 use crate::access_log::{AccessLog, Line};
 use crate::limits;
+use crate::readiness::Readiness;
 use crate::routing::{Meters, Routing};
-use crate::table::Table;
+use crate::table::{Keys, Table};
 use crate::tls::Certificates;
 
 /// A connection with or without TLS.
@@ -36,6 +37,7 @@ pub(crate) struct Server {
     pub(crate) routing: ArcSwap<Routing>,
     pub(crate) new_table: Notify,
     pub(crate) certificates: Arc<Certificates>,
+    pub(crate) readiness: Readiness,
     /// `None` until the daemon has sent the files.
     pub(crate) access_log: ArcSwapOption<AccessLog>,
     /// Cancelled when the process has lost its routes, so that idle connections are of no use.
@@ -65,6 +67,7 @@ impl Server {
             new_table: Notify::new(),
             acceptor: certificates.acceptor()?,
             certificates,
+            readiness: Readiness::default(),
             access_log: ArcSwapOption::empty(),
             stopped: CancellationToken::new(),
             https_port: AtomicU16::new(HTTPS_PORT),
@@ -97,6 +100,16 @@ impl Server {
             process: self.id,
             uptime: now - self.started,
             services: meters.read(now),
+        }
+    }
+
+    pub(crate) fn keys(&self) -> Keys {
+        let routing = self.routing.load();
+        let settings = &routing.settings;
+        let are_needed = routing.needs_certificates && settings.serves || !settings.is_direct;
+        Keys {
+            are_missing: are_needed && !routing.has_keys,
+            certificates: self.certificates.list(),
         }
     }
 

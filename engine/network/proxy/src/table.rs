@@ -13,6 +13,10 @@ use shoal_proto::route::{CertificateRecord, ProxyRecord, Route};
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
     pub table: Table,
+    /// Whether a manager would tell the daemon of a change. This holds for `limits::TABLE_CURRENT`,
+    /// so the daemon must repeat it.
+    pub is_current: bool,
+    /// Ignored if the table lacks keys.
     pub certificates: Vec<Arc<CertificateRecord>>,
     /// The ports for clients, on all addresses of the host. `None` closes them.
     pub public: Option<Ports>,
@@ -31,6 +35,19 @@ pub struct Ports {
 pub struct Table {
     pub settings: ProxyRecord,
     pub services: Vec<Service>,
+    /// Whether the daemon knows neither the certificates nor the key of the hop. A process keeps
+    /// those that it has. One without `Hello::works_alone` would drop them, and gets no such table.
+    pub lacks_keys: bool,
+}
+
+/// The state of the keys in the serving process.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Keys {
+    /// Whether the table needs certificates or the key of the hop, and no daemon has had them.
+    pub are_missing: bool,
+    /// Each host with its certificate in DER.
+    pub certificates: Vec<(String, Vec<u8>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -49,6 +66,9 @@ pub struct Backend {
     /// The task's port for each route of its service.
     pub ports: Vec<u16>,
     pub place: Place,
+    /// Whether the task does not answer the node's pings. It then gets requests only if no other task can.
+    #[serde(default)]
+    pub is_silent: bool,
 }
 
 /// The way to a task.

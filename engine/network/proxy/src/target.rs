@@ -30,20 +30,25 @@ pub(crate) enum ConnectError {
     Task,
     /// The proxy on the task's node cannot be reached.
     Node,
-    /// The task has left this table, or is not in that of its node. Tables differ only for moments.
+    /// The task has left this table, or is not in that of its node.
     Unavailable,
 }
 
 pub(crate) struct Target {
     pub(crate) task: TaskId,
     pub(crate) meter: Arc<Meter>,
+    pub(crate) place: Place,
     port: u16,
-    place: Place,
     /// One pool for each worker thread.
     pools: Box<[Mutex<Pool>]>,
     /// The time of the last failed connection, unless one has succeeded since.
     failed: Mutex<Option<Instant>>,
+    /// The last time at which a request has asked the task's node, by a new connection through the hop.
+    asked: Mutex<Instant>,
     created: Instant,
+    is_silent: AtomicBool,
+    /// Whether the task's node has refused the last connection through the hop.
+    is_withdrawn: AtomicBool,
     has_accepted: AtomicBool,
     /// Set with `left`, and readable without its lock.
     has_left: AtomicBool,
@@ -133,16 +138,27 @@ impl Target {
             place,
             pools: (0..workers).map(|_| Mutex::default()).collect(),
             failed: Mutex::default(),
+            asked: Instant::now().into(),
             created: Instant::now(),
+            is_silent: AtomicBool::new(false),
+            is_withdrawn: AtomicBool::new(false),
             has_accepted: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
             left: CancellationToken::new(),
         }
     }
 
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.is_silent.store(is_silent, Relaxed);
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Relaxed)
+    }
+
     pub(crate) fn is_avoided(&self, now: Instant) -> bool {
         let failed = *self.failed.lock();
-        failed.is_some_and(|failed| now - failed < limits::AVOID)
+        self.is_silent() || failed.is_some_and(|failed| now - failed < limits::AVOID)
     }
 
     pub(crate) fn may_be_starting(&self) -> bool {
@@ -151,11 +167,27 @@ impl Target {
 
     /// Returns an open connection, if the worker has one.
     pub(crate) fn reuse(&self, worker: usize, is_http2: bool, now: Instant) -> Option<Lease> {
+        if matches!(self.place, Place::Hop(_)) && self.takes_turn_to_ask(now) {
+            return None;
+        }
+
         let mut pool = self.pools[worker].lock();
         match is_http2 {
             true => pool.take_http2(now),
             false => pool.take_http1(now),
         }
+    }
+
+    /// Returns whether this request has to ask the task's node. Without a manager, no table tells
+    /// that the task leaves. The other proxy cannot close a connection either, because it does not
+    /// see where a request begins. Busy connections would thus bring requests until the task stops.
+    fn takes_turn_to_ask(&self, now: Instant) -> bool {
+        let mut asked = self.asked.lock();
+        let is_due = now - *asked >= limits::HOP_RECHECK;
+        if is_due {
+            *asked = now;
+        }
+        is_due
     }
 
     pub(crate) async fn connect(
@@ -170,8 +202,12 @@ impl Target {
             Ok(_) => {
                 *self.failed.lock() = None;
                 self.has_accepted.store(true, Relaxed);
+                self.is_withdrawn.store(false, Relaxed);
             }
-            Err(ConnectError::Unavailable) => {}
+            Err(ConnectError::Unavailable) => {
+                self.is_withdrawn.store(true, Relaxed);
+                self.empty_pools();
+            }
             Err(_) => *self.failed.lock() = Some(Instant::now()),
         }
 
@@ -192,7 +228,8 @@ impl Target {
         })
     }
 
-    async fn open(&self, hop: Option<&Hop>) -> Result<Box<dyn Stream>, ConnectError> {
+    /// Succeeds only if the task itself has accepted the connection, also through the hop.
+    pub(crate) async fn open(&self, hop: Option<&Hop>) -> Result<Box<dyn Stream>, ConnectError> {
         match self.place {
             Place::Local(_) | Place::Direct(_) => Ok(Box::new(self.open_plain().await?)),
             Place::Hop(proxy) => {
@@ -235,9 +272,9 @@ impl Target {
     }
 
     fn keep(&self, worker: usize, add: impl FnOnce(&mut Pool)) {
-        // The flag is read under the lock, so `leave` cannot miss the connection.
+        // The flags are read under the lock, so `empty_pools` cannot miss the connection.
         let mut pool = self.pools[worker].lock();
-        if !self.has_left.load(Relaxed) {
+        if !self.has_left.load(Relaxed) && !self.is_withdrawn.load(Relaxed) {
             add(&mut pool);
         }
     }
@@ -257,6 +294,10 @@ impl Target {
     pub(crate) fn leave(&self) {
         self.has_left.store(true, Relaxed);
         self.left.cancel();
+        self.empty_pools();
+    }
+
+    fn empty_pools(&self) {
         for pool in &self.pools {
             *pool.lock() = Pool::default();
         }

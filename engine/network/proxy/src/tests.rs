@@ -6,6 +6,7 @@ mod decisions;
 mod hop;
 mod peers;
 mod protocols;
+mod readiness;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -130,6 +131,7 @@ fn table(routes: &str, ports: &[u16]) -> Table {
         id: task_id(port),
         ports: vec![port; routes.len()],
         place: Place::Local(Ipv4Addr::LOCALHOST.into()),
+        is_silent: false,
     };
     let service = Service {
         id: SERVICE,

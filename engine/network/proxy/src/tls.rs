@@ -84,6 +84,14 @@ impl Certificates {
         refusals
     }
 
+    /// Returns each host with its certificate in DER.
+    pub(crate) fn list(&self) -> Vec<(String, Vec<u8>)> {
+        let hosts = self.0.load();
+        let list = hosts.iter();
+        list.filter_map(|(host, parsed)| Some((host, parsed.key.cert.first()?.to_vec())))
+            .collect()
+    }
+
     pub(crate) fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, rustls::Error> {
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?

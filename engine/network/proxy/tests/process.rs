@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Request;
+use http_body_util::BodyExt;
+use http_body_util::channel::Channel;
 use libtest_mimic::{Arguments, Trial};
 use rustix::process::{Pid, Signal};
 use shoal_proto::route::{CertificateRecord, parse_routes};
@@ -39,7 +41,9 @@ fn main() {
         clients_wait_while_a_crashed_process_is_replaced,
         a_taken_port_is_named_and_the_other_one_serves,
         a_program_that_fails_leaves_the_old_process_serving,
-        a_process_that_no_daemon_can_find_ends
+        a_process_that_no_daemon_can_find_ends,
+        a_state_without_keys_takes_none_from_a_surviving_process,
+        a_shutdown_fails_the_check_and_lets_open_requests_end
     ];
     // A child that one test starts has the sockets of all others until it runs its program.
     let arguments = Arguments {
@@ -95,6 +99,7 @@ impl Node {
             id: Default::default(),
             ports: vec![port],
             place: Place::Local(Ipv4Addr::LOCALHOST.into()),
+            is_silent: false,
         };
         self.wanted.table.services = vec![Service {
             routes: parse_routes("http://shop.test:1").unwrap(),
@@ -317,4 +322,67 @@ async fn a_process_that_no_daemon_can_find_ends(node: Node) {
     std::fs::remove_dir_all(node.path("run")).unwrap();
     until_ended(pid).await;
     node.start(THIS_PROGRAM).await.stop().await.unwrap();
+}
+
+async fn a_state_without_keys_takes_none_from_a_surviving_process(mut node: Node) {
+    drop(node.start(THIS_PROGRAM).await);
+    let pid = node.pid();
+    let mut stored = Wanted {
+        certificates: Vec::new(),
+        ..node.wanted.clone()
+    };
+
+    for program in [THIS_PROGRAM.into(), node.other_release()] {
+        node.task = Task::start().await;
+        node.route_to(node.task.port);
+        stored.table = node.wanted.table.clone();
+        stored.table.lacks_keys = true;
+        let proxy = node.daemon(program);
+        proxy.apply(&stored).await.unwrap();
+
+        assert_eq!(node.client().await.ask("GET", "/").await.0, 200);
+        assert_eq!((node.pid(), node.task.requests().len()), (pid, 1));
+        let keys = proxy.keys().await.unwrap();
+        assert!(!keys.are_missing && keys.certificates.len() == 1);
+    }
+}
+
+async fn a_shutdown_fails_the_check_and_lets_open_requests_end(mut node: Node) {
+    const READY: &str = "/.well-known/shoal/ready";
+    node.daemon(THIS_PROGRAM).announce_shutdown().await;
+    node.wanted.is_current = true;
+    let proxy = node.start(THIS_PROGRAM).await;
+    let pid = node.pid();
+    let mut client = node.client().await;
+    for _ in 0..2 {
+        assert_eq!(client.ask("GET", READY).await.0, 200);
+    }
+
+    proxy.announce_shutdown().await;
+    proxy.apply(&node.wanted).await.unwrap();
+    assert_eq!(client.ask("GET", READY).await.0, 503);
+
+    // The machine has not gone down after all.
+    drop(proxy);
+    let proxy = node.start(THIS_PROGRAM).await;
+    assert_eq!(client.ask("GET", READY).await.0, 200);
+
+    proxy.announce_shutdown().await;
+    let (mut sender, body) = Channel::new(1);
+    let request = Request::post("/").body(body.boxed()).unwrap();
+    let finish = async {
+        node.task.until(|seen| !seen.requests.is_empty()).await;
+        let upload = async {
+            while TcpStream::connect(local(node.ports.http)).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            sender.send_data("order".into()).await.unwrap();
+            drop(sender);
+        };
+        tokio::join!(proxy.stop(), upload).0.unwrap();
+    };
+    let ((status, seen), ()) =
+        tokio::join!(async { read(client.send(request).await).await }, finish);
+    assert!(status == 200 && seen.ends_with("order"));
+    until_ended(pid).await;
 }

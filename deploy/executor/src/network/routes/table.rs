@@ -1,6 +1,6 @@
 //! Joins the routes with the endpoints of the routing mesh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ pub(super) fn build(
     view: &NetworkView,
     settings: &ProxyRecord,
     own: NodeId,
+    silent: &BTreeSet<EndpointOwner>,
     reach: impl Fn(Ipv4Addr) -> IpAddr,
 ) -> Table {
     let place = |task: &EndpointRecord| match task.node {
@@ -57,6 +58,7 @@ pub(super) fn build(
                 .cloned()
                 .unwrap_or_else(present),
             place: place(endpoint)?,
+            is_silent: silent.contains(&endpoint.owner),
         };
         Some((record.service, backend))
     };
@@ -76,6 +78,7 @@ pub(super) fn build(
     Table {
         settings: settings.clone(),
         services: services.collect(),
+        lacks_keys: view.lacks_keys,
     }
 }
 
@@ -124,7 +127,13 @@ mod tests {
             is_direct,
             ..ProxyRecord::default()
         };
-        let table = build(&view(), &settings, NodeId::from_bits(1), IpAddr::from);
+        let table = build(
+            &view(),
+            &settings,
+            NodeId::from_bits(1),
+            &BTreeSet::new(),
+            IpAddr::from,
+        );
         let tasks = table.services[0].tasks.iter();
         tasks
             .map(|task| format!("{:?} {:?}", task.place, task.ports))
@@ -141,6 +150,21 @@ mod tests {
             places(true)[1..],
             ["Direct(10.0.0.2) [81]", "Direct(10.0.0.3) [80]"]
         );
+    }
+
+    #[test]
+    fn the_proxy_learns_of_silent_tasks_and_missing_keys() {
+        let view = NetworkView {
+            lacks_keys: true,
+            ..view()
+        };
+        let silent = [EndpointOwner::Task(TaskId::from_bits(2))].into();
+        let own = NodeId::from_bits(1);
+        let table = build(&view, &ProxyRecord::default(), own, &silent, IpAddr::from);
+
+        let tasks = &table.services[0].tasks;
+        assert!(table.lacks_keys && !tasks[0].is_silent && tasks[1].is_silent);
+        assert!(matches!(tasks[1].place, Place::Hop(_)), "never in clear");
     }
 
     #[test]

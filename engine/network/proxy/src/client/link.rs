@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use crate::limits;
 use crate::process::THREADS_VARIABLE;
-use crate::protocol::{Hello, Request, Response, Role, path_of, receive, send};
+use crate::protocol::{Hello, Request, Response, Role, Standing, path_of, receive, send};
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -130,6 +130,14 @@ impl Link {
             .zip(sockets.into_iter().map(TcpListener::from))
             .collect();
         Ok((hello, listeners))
+    }
+
+    /// Returns the time that balancers need to notice a failing readiness check.
+    pub(super) fn tell(&self, standing: Standing) -> io::Result<Duration> {
+        match self.ask(&Request::Standing(standing), &[])?.0 {
+            Response::Notice(notice) => Ok(notice),
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
     }
 
     /// Returns a message for each part of the change that the process cannot use.

@@ -12,13 +12,16 @@ use std::time::Duration;
 use shoal_proto::requests::NodeCounts;
 use shoal_proto::route::CertificateRecord;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::link::Link;
 use super::ports::{self, Listeners};
 use super::{Options, program_id};
 use crate::limits;
-use crate::protocol::{Request, Response, Role, SOCKET_ENDING, VERSION, path_of, socket_id};
-use crate::table::{Table, Wanted};
+use crate::protocol::{
+    Request, Response, Role, SOCKET_ENDING, Standing, VERSION, path_of, socket_id,
+};
+use crate::table::{Keys, Table, Wanted};
 
 /// Has the id of the process that accepts connections, for people and scripts.
 const PID_FILE: &str = "proxy.pid";
@@ -48,6 +51,8 @@ pub(super) struct Supervisor {
     crashed: Arc<Notify>,
     /// Whether the processes of earlier daemons are known.
     has_searched: bool,
+    /// Goes out with each table, so a new process learns of it, and a new daemon takes it back.
+    is_shutting_down: bool,
     listeners: Listeners,
     current: Option<Current>,
     former: Vec<Former>,
@@ -75,6 +80,8 @@ struct Former {
     link: Link,
     is_retired: bool,
     reads_tables: bool,
+    /// See `Hello::works_alone`.
+    works_alone: bool,
     table: Option<Arc<Table>>,
 }
 
@@ -85,6 +92,7 @@ impl Supervisor {
             options,
             crashed,
             has_searched: false,
+            is_shutting_down: false,
             listeners: Listeners::new(),
             current: None,
             former: Vec::new(),
@@ -96,16 +104,27 @@ impl Supervisor {
         let mut refusals = ports::adjust(&mut self.listeners, &wanted);
         let table = Arc::new(std::mem::take(&mut wanted.table));
 
+        let standing = Standing {
+            is_current: wanted.is_current,
+            is_shutting_down: self.is_shutting_down,
+        };
+
+        // The process of another program may have keys that its successor would not get.
         let was_running = self.current.is_some();
-        let mut updated = self.update(&table, &wanted.certificates);
+        let keeps_former =
+            table.lacks_keys && !was_running && self.former.iter().any(|one| !one.is_retired);
+        let mut updated = match keeps_former {
+            true => Ok(Vec::new()),
+            false => self.update(&table, &wanted.certificates, standing),
+        };
         if updated.is_err() && was_running {
-            updated = self.update(&table, &wanted.certificates);
+            updated = self.update(&table, &wanted.certificates, standing);
         }
 
         // If the new program does not start, the old one goes on serving.
-        let has_successor = updated.is_ok();
+        let has_successor = updated.is_ok() && !keeps_former;
         for former in &mut self.former {
-            if former.follow(&table, has_successor).is_err() {
+            if former.follow(&table, standing, has_successor).is_err() {
                 former.link.kill();
             }
         }
@@ -115,6 +134,45 @@ impl Supervisor {
             true => Ok(()),
             false => Err(Error::Partly(refusals)),
         }
+    }
+
+    /// Returns the time that balancers need to notice the shutdown.
+    pub(super) fn announce_shutdown(&mut self) -> Result<Duration, Error> {
+        self.is_shutting_down = true;
+        self.observe()?;
+        let standing = Standing {
+            is_current: false,
+            is_shutting_down: true,
+        };
+
+        // A process that does not answer is killed, which fails the check, too.
+        let tell = |link: &Link| link.tell(standing).inspect_err(|_| link.kill()).ok();
+        let notices = self.links_that_work_alone().filter_map(tell);
+        Ok(notices.max().unwrap_or_default())
+    }
+
+    pub(super) fn keys(&mut self) -> Result<Keys, Error> {
+        self.observe()?;
+        let Some(link) = self.links_that_work_alone().next() else {
+            return Ok(Keys::default());
+        };
+
+        let cause = match link.ask(&Request::Keys, &[]) {
+            Ok((Response::Keys(keys), _)) => return Ok(keys),
+            Ok(_) => io::ErrorKind::InvalidData.into(),
+            Err(cause) => cause,
+        };
+        link.kill();
+        let log = self.own_log();
+        Err(Error::Lost { log, cause })
+    }
+
+    /// Returns the processes that accept connections, except for those of release 0.4.
+    fn links_that_work_alone(&self) -> impl Iterator<Item = &Link> {
+        let former = self.former.iter();
+        let former = former.filter(|former| former.works_alone && !former.is_retired);
+        let current = self.current.iter().map(|current| &current.link);
+        current.chain(former.map(|former| &former.link))
     }
 
     pub(super) fn stop(&mut self) -> Result<(), Error> {
@@ -133,8 +191,15 @@ impl Supervisor {
                 link.kill();
             }
         }
+
+        // The end of the machine would cut the open requests.
+        let patience = match self.is_shutting_down {
+            true => limits::SHUTDOWN_REQUESTS,
+            false => STOP_WAIT,
+        };
+        let began = Instant::now();
         for link in &links {
-            link.await_end(STOP_WAIT);
+            link.await_end(patience.saturating_sub(began.elapsed()));
             // Without a table, the process needs no daemon any more.
             self.remove_socket(link);
         }
@@ -228,6 +293,7 @@ impl Supervisor {
                 link,
                 is_retired: hello.is_retired,
                 reads_tables: hello.version == VERSION,
+                works_alone: hello.version == VERSION && hello.works_alone,
                 table: None,
             });
         }
@@ -238,6 +304,7 @@ impl Supervisor {
         &mut self,
         table: &Arc<Table>,
         certificates: &[Arc<CertificateRecord>],
+        standing: Standing,
     ) -> Result<Vec<String>, Error> {
         let current = match self.current.take() {
             Some(current) => current,
@@ -257,7 +324,7 @@ impl Supervisor {
 
         let is_first = current.table.is_none();
         let pid = format!("{}\n", current.link.pid.as_raw_nonzero());
-        match current.send(table, certificates, access_log, &self.listeners) {
+        match current.send(table, certificates, standing, access_log, &self.listeners) {
             Ok(()) => refusals.extend(current.refusals()),
             Err(cause) => return Err(self.give_up(cause)),
         }
@@ -324,20 +391,20 @@ impl Current {
         &mut self,
         table: &Arc<Table>,
         certificates: &[Arc<CertificateRecord>],
+        standing: Standing,
         access_log: Option<[File; 2]>,
         listeners: &Listeners,
     ) -> io::Result<()> {
+        // First, so that a new process does not take its table for a stale one.
+        self.link.tell(standing)?;
         if let Some([current, older]) = access_log {
             self.link
                 .change(&Request::AccessLog, &[current.as_fd(), older.as_fd()])?;
             self.has_access_log = true;
         }
 
-        if self
-            .certificates
-            .as_ref()
-            .is_none_or(|sent| sent.value != certificates)
-        {
+        let sent = self.certificates.as_ref();
+        if !table.lacks_keys && sent.is_none_or(|sent| sent.value != certificates) {
             let value = certificates.to_vec();
             let refusals = self
                 .link
@@ -377,11 +444,23 @@ impl Current {
 }
 
 impl Former {
-    fn follow(&mut self, table: &Arc<Table>, has_successor: bool) -> io::Result<()> {
+    fn follow(
+        &mut self,
+        table: &Arc<Table>,
+        standing: Standing,
+        has_successor: bool,
+    ) -> io::Result<()> {
         if has_successor && !self.is_retired {
             self.link.set_needed(false);
             self.link.change(&Request::Retire, &[])?;
             self.is_retired = true;
+        }
+
+        if self.works_alone {
+            self.link.tell(standing)?;
+        } else if table.lacks_keys {
+            // The process would drop the key of the hop. Its own table is no older than a stored one.
+            return Ok(());
         }
 
         let is_changed = self.table.as_ref().is_some_and(|sent| sent != table);

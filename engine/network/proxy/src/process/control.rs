@@ -45,6 +45,10 @@ impl Control {
             let response = match request {
                 Request::Hello => Response::Hello(self.hello(&mut attached)?),
                 Request::Counts => Response::Counts(self.server.counts()),
+                Request::Keys => Response::Keys(self.server.keys()),
+                Request::Standing(standing) => {
+                    Response::Notice(self.server.readiness.note(standing, Instant::now()))
+                }
                 change => Response::Done(self.change(change, descriptors)?),
             };
             send(
@@ -64,6 +68,7 @@ impl Control {
             version: VERSION,
             program: self.program.clone(),
             is_retired: self.retired.get().is_some(),
+            works_alone: true,
             listeners: listeners.iter().map(|listener| listener.role).collect(),
         })
     }
@@ -83,7 +88,7 @@ impl Control {
             Request::AccessLog => self.open_access_log(descriptors)?,
             Request::Retire => self.retire()?,
             Request::Stop => self.stop()?,
-            Request::Hello | Request::Counts => {}
+            Request::Hello | Request::Counts | Request::Keys | Request::Standing(_) => {}
         }
         Ok(Vec::new())
     }
@@ -133,8 +138,10 @@ impl Control {
 
     pub(super) fn stop(&self) -> io::Result<()> {
         self.retire()?;
-        self.server.set_table(Table::default());
-        self.server.certificates.replace(&[]);
+        if !self.server.readiness.is_shutting_down() {
+            self.server.set_table(Table::default());
+            self.server.certificates.replace(&[]);
+        }
         self.server.stopped.cancel();
         Ok(())
     }

@@ -12,7 +12,6 @@ use shoal_proto::route::{HTTPS_PORT, ProxyRecord, Route};
 use super::matching::{Ambiguous, Sites};
 use super::rewrite::FORWARDED_PROTO;
 
-const READY_PATH: &str = "/.well-known/shoal/ready";
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 const MAX_TOKEN_BYTES: usize = 256;
 
@@ -57,14 +56,6 @@ pub(crate) fn decide<'a, T: Clone + Deref<Target: AsRef<Route>>>(
     settings: &ProxyRecord,
 ) -> Result<&'a T, Reply> {
     let path = head.uri.path();
-    // Balancers often check without a host.
-    if path == READY_PATH {
-        return Err(match settings.is_draining {
-            true => Reply::Text(StatusCode::SERVICE_UNAVAILABLE, "draining\n"),
-            false => Reply::Text(StatusCode::OK, "ready\n"),
-        });
-    }
-
     check_form(head)?;
     let (host, port) = authority(head).and_then(split_authority).ok_or(BAD_HOST)?;
     let site = sites.find(&host).ok_or(NO_ROUTE)?;

@@ -227,7 +227,7 @@ fn copy_if_repeatable(request: &Request<Upload>) -> Option<Request<Upload>> {
     })
 }
 
-/// Returns the less busy of two random tasks. Those that have failed lately come last.
+/// Returns the less busy of two random tasks. Those that are silent or have failed lately come last.
 fn choose<'a>(
     targets: &'a [Arc<Target>],
     tried: &[TaskId],

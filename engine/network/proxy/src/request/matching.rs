@@ -47,6 +47,13 @@ impl<T> Hosts<T> {
         }
     }
 
+    /// Returns each pattern with its value.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (String, &T)> {
+        let exact = self.exact.iter().map(|(host, one)| (host.to_string(), one));
+        let wildcards = self.wildcards.iter();
+        exact.chain(wildcards.map(|(domain, one)| (format!("*.{domain}"), one)))
+    }
+
     /// Returns the value for a host in lower case.
     pub(crate) fn find(&self, host: &str) -> Option<&T> {
         self.exact.get(host).or_else(|| {

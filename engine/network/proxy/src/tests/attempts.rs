@@ -190,3 +190,20 @@ async fn a_closed_listener_loses_no_request_of_an_idle_client() {
     };
     within(limits::GOODBYE, closed).await;
 }
+
+#[tokio::test]
+async fn silent_tasks_get_requests_only_if_all_are_silent() {
+    let tasks = [Task::start().await, Task::start().await];
+    let mut table = table("shop.test:1", &[tasks[0].port, tasks[1].port]);
+    table.services[0].tasks[0].is_silent = true;
+    let node = Node::start(table.clone());
+    let mut client = node.client(true).await;
+    for _ in 0..20 {
+        assert_eq!(client.ask("POST", "/").await.0, 200);
+    }
+    assert!(tasks[0].requests().is_empty());
+
+    table.services[0].tasks[1].is_silent = true;
+    node.server.set_table(table);
+    assert_eq!(client.ask("POST", "/").await.0, 200);
+}

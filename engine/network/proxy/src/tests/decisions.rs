@@ -34,10 +34,9 @@ fn head(text: &str) -> Parts {
     request.body(()).unwrap().into_parts().0
 }
 
-fn outcome(request: &str, origin: Origin, is_draining: bool) -> String {
+fn outcome(request: &str, origin: Origin) -> String {
     let mut table = table(ROUTES, &[]);
     table.settings.acme_thumbprint = Some("print".into());
-    table.settings.is_draining = is_draining;
     let (routing, _) = Routing::default().next(table, &mut Meters::default(), 1);
     match decide(&head(request), origin, &routing.sites, &routing.settings) {
         Ok(destination) => format!("port {}", destination.route.port),
@@ -70,11 +69,7 @@ fn the_longest_prefix_wins_unless_the_path_is_ambiguous() {
     ] {
         for path in paths.split(' ') {
             let request = format!("GET {path}|host: shop.example.com");
-            assert_eq!(
-                outcome(&request, origin(true, false), false),
-                expected,
-                "{path}"
-            );
+            assert_eq!(outcome(&request, origin(true, false)), expected, "{path}");
         }
     }
 }
@@ -103,11 +98,7 @@ fn an_exact_host_wins_and_a_wildcard_is_one_label() {
             "301 https://shop.example.com:8443/a?b",
         ),
     ] {
-        assert_eq!(
-            outcome(request, origin(true, false), false),
-            expected,
-            "{request}"
-        );
+        assert_eq!(outcome(request, origin(true, false)), expected, "{request}");
     }
 }
 
@@ -140,21 +131,13 @@ fn http_is_redirected_except_for_challenges_and_plain_routes() {
     ] {
         let expand = |text: &str| text.replace('@', "/.well-known/acme-challenge/");
         assert_eq!(
-            outcome(&expand(request), origin(false, false), false),
+            outcome(&expand(request), origin(false, false)),
             expand(expected)
         );
     }
 
     let claim = "GET /|host: a.test|x-forwarded-proto: https";
-    assert_eq!(outcome(claim, origin(false, true), false), "port 7");
-}
-
-#[test]
-fn readiness_needs_no_host_and_fails_during_a_drain() {
-    let ask = |request, is_draining| outcome(request, origin(false, false), is_draining);
-    assert_eq!(ask("GET /.well-known/shoal/ready", false), "200");
-    assert_eq!(ask("GET /.well-known/shoal/ready", true), "503");
-    assert_eq!(ask("GET /|host: x.example.com", true), "port 4");
+    assert_eq!(outcome(claim, origin(false, true)), "port 7");
 }
 
 fn rewritten(request: &str, is_trusted: bool) -> String {

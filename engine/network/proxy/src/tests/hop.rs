@@ -5,15 +5,15 @@ use crate::hop::Hop;
 use crate::target::ConnectError;
 
 const ROUTE: &str = "shop.test:1";
-const NAME: &str = "hop.shoal.internal";
+pub(super) const NAME: &str = "hop.shoal.internal";
 
-fn near(ports: &[u16], pair: &KeyPair) -> Table {
+pub(super) fn near(ports: &[u16], pair: &KeyPair) -> Table {
     let mut table = table(ROUTE, ports);
     table.settings.hop = Some(pair.clone());
     table
 }
 
-fn far(port: u16, node: &Node, pair: Option<&KeyPair>) -> Table {
+pub(super) fn far(port: u16, node: &Node, pair: Option<&KeyPair>) -> Table {
     let mut table = table(ROUTE, &[port]);
     table.settings.hop = pair.cloned();
     table.services[0].tasks[0].place = Place::Hop(node.hop);
@@ -87,4 +87,40 @@ async fn another_certificate_or_none_reaches_no_task() {
     let _ = stream.write_all(&call.concat()).await;
     assert!(stream.read_u8().await.is_err());
     assert_eq!(task.seen.borrow().all_connections, 0);
+}
+
+/// No manager tells the front that the task leaves, and its connection to the task is never idle.
+#[tokio::test]
+async fn posts_leave_a_task_that_only_its_own_node_has_dropped() {
+    let pair = self_signed(NAME);
+    let [leaving, staying] = [Task::start().await, Task::start().await];
+    let back = Node::start(near(&[leaving.port], &pair));
+    let mut table = far(leaving.port, &back, Some(&pair));
+    // The other task is the last choice, so only a refusal brings a request to it.
+    let mut other = near(&[staying.port], &pair).services.remove(0).tasks;
+    other[0].is_silent = true;
+    table.services[0].tasks.extend(other);
+    let front = Node::start(table);
+    let mut client = front.client(true).await;
+    let mut post_for_two_checks = async || {
+        for _ in 0..10 {
+            assert_eq!(client.ask("POST", "/").await.0, 200);
+            skip(limits::HOP_RECHECK / 5).await;
+        }
+    };
+
+    post_for_two_checks().await;
+    assert!(staying.requests().is_empty());
+
+    back.server.set_table(near(&[], &pair));
+    post_for_two_checks().await;
+    leaving.until(|seen| seen.open_connections == 0).await;
+    let answered = leaving.requests().len();
+    post_for_two_checks().await;
+    assert_eq!(leaving.requests().len(), answered);
+    assert_eq!(answered + staying.requests().len(), 30);
+
+    back.server.set_table(near(&[leaving.port], &pair));
+    post_for_two_checks().await;
+    assert_eq!(leaving.requests().len(), answered + 10);
 }
