@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
+use shoal_doctor::alone::Alone;
 use shoal_doctor::host::Host;
 use shoal_engine::Engine;
 use shoal_kit::entropy::Entropy;
@@ -27,6 +29,9 @@ pub type Dump = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// A function that gathers the facts about the daemon's host. It blocks.
 pub type ExamineHost = Arc<dyn Fn() -> Host + Send + Sync>;
+
+/// A function that describes this node if it works without a manager. It asks no other node.
+pub type ExamineAlone = Arc<dyn Fn() -> BoxFuture<'static, Option<Alone>> + Send + Sync>;
 
 /// Version of the product, for the routes `version` and `info` and the `Server` header.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -66,6 +71,7 @@ pub struct Operations {
     pub advisories: Arc<Advisories>,
     pub audit_log: Arc<AuditLog>,
     pub backups: Arc<Backups>,
+    pub examine_alone: ExamineAlone,
     pub exposure: Arc<Monitor>,
     pub policy: Checker,
     pub requests: Counters,
@@ -88,4 +94,11 @@ pub(crate) struct Context {
     pub entropy: Entropy,
     pub outputs: Arc<Outputs>,
     pub named_tasks: NamedTasks,
+}
+
+impl Context {
+    /// Returns `None` unless this node works without a manager.
+    pub(crate) async fn alone(&self) -> Option<Alone> {
+        (self.operations.examine_alone)().await
+    }
 }

@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use shoal_doctor::Report;
 use shoal_doctor::cluster::{Answer, FailedDial, Offset, Outcome, plan_dials};
 use shoal_manager::ManagerHandle;
-use shoal_operations::remote;
+use shoal_operations::{problems, remote};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use tokio::net::TcpStream;
@@ -24,8 +24,6 @@ use crate::query;
 use crate::request::Request;
 use crate::response::{Response, json};
 
-/// An election takes less time.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lets the kernel repeat a lost first packet.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const HOST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -60,7 +58,7 @@ pub(crate) async fn answer(context: Arc<Context>, request: Request) -> Result<Re
 }
 
 async fn of_cluster(context: &Context, manager: &ManagerHandle) -> Result<Report, Failure> {
-    let has_leader = matches!(timeout(LEADER_TIMEOUT, manager.read()).await, Ok(Ok(_)));
+    let has_leader = problems::has_leader(manager, context.alone().await.is_some()).await;
     let view = facts::View {
         members: manager.members().await,
         store: manager.local(),
@@ -117,8 +115,11 @@ async fn examine(context: &Context, targets: Vec<SocketAddr>) -> Result<Answer, 
 
     let examine_host = Arc::clone(&context.examine_host);
     let host = timeout(HOST_TIMEOUT, off_thread(move || examine_host()));
-    let (host, dials) = tokio::join!(host, join_all(targets.into_iter().map(dial)));
-    let host = host.map_err(|_| Failure::unavailable("a file system of the daemon hangs"))??;
+    let dials = join_all(targets.into_iter().map(dial));
+    let (host, dials, alone) = tokio::join!(host, dials, context.alone());
+    let mut host =
+        host.map_err(|_| Failure::unavailable("a file system of the daemon hangs"))??;
+    host.alone = alone;
 
     let failed = dials.into_iter().flatten().collect();
     Ok(Answer::new(host, failed, (began, options.clock.now())))

@@ -51,7 +51,7 @@ mod user_endpoint;
 mod version;
 mod websocket;
 
-pub use context::{DaemonFacts, Dump, ExamineHost, Operations, VersionInfo};
+pub use context::{DaemonFacts, Dump, ExamineAlone, ExamineHost, Operations, VersionInfo};
 pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;

@@ -1,6 +1,7 @@
 //! Routes of the cluster and its objects, and their conversions.
 
 pub(crate) mod access;
+pub(crate) mod alone;
 pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod convert;

@@ -20,6 +20,7 @@ const EXIT_PROBLEMS: i32 = 1;
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "Exits with 1 if there is a problem that is not muted. `shoal notify` tells you of problems.
+A node without a manager, also a worker, lists its own.
 
 Example:
   shoal problems

@@ -105,6 +105,12 @@ checks! {
         "the manager is locked, so the cluster was not checked";
     MEMBERSHIP = "membership", Error,
         "the node does not take part in its cluster";
+    ALONE = "alone", Error,
+        "the node works alone, and gets no new tasks";
+    ALONE_TASK = "alone-task", Error,
+        "a task stays down until a manager answers";
+    ALONE_KEYS = "alone-keys", Error,
+        "the routes lack their keys until a manager answers";
     CERTIFICATE_EXPIRING = "certificate-expiring", Warning,
         "a certificate expires soon";
     CERTIFICATE_EXPIRED = "certificate-expired", Error,

@@ -14,6 +14,7 @@ use shoal_proto::time::Timestamp;
 
 pub use self::kernel::{Kernel, Modules, Setting};
 pub use self::start::Obstacle;
+use crate::alone::Alone;
 use crate::certificate::Validity;
 use crate::check::{DEFAULT_LOGS, DISK_FILLING, DISK_FULL, LOCKED, MEMBERSHIP, OPEN_FILES};
 use crate::finding::{Finding, Object};
@@ -35,6 +36,8 @@ pub struct Host {
     pub certificates: Vec<(PathBuf, Validity)>,
     /// `None` if no daemon answers.
     pub daemon: Option<Daemon>,
+    /// `None` unless the node works without a manager.
+    pub alone: Option<Alone>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -121,7 +124,9 @@ impl Host {
         if daemon.is_locked {
             findings.push(LOCKED.found(node, "", "shoal swarm unlock"));
         }
-        if let Some(fault) = &daemon.membership_fault {
+        if let Some(alone) = &self.alone {
+            findings.extend(alone.findings());
+        } else if let Some(fault) = &daemon.membership_fault {
             findings.push(MEMBERSHIP.found(node, fault, READ_LOG));
         }
         if let Some(validity) = daemon.certificate {

@@ -7,6 +7,7 @@
 //! - The faults that the store shows arrive as findings, from the catalogue of troubles in `manager/core`.
 //! - A fact that cannot be gathered is a finding, too, so that silence always means health.
 
+pub mod alone;
 mod certificate;
 mod check;
 pub mod cluster;

@@ -17,6 +17,17 @@ use crate::certificates;
 
 /// An election takes less time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait on a node that has had no manager for longer than an election takes.
+const LEADER_TIMEOUT_ALONE: Duration = Duration::from_secs(1);
+
+/// Returns whether a leader confirms the state of this manager in time.
+pub async fn has_leader(manager: &ManagerHandle, is_alone: bool) -> bool {
+    let limit = match is_alone {
+        true => LEADER_TIMEOUT_ALONE,
+        false => LEADER_TIMEOUT,
+    };
+    matches!(tokio::time::timeout(limit, manager.read()).await, Ok(Ok(_)))
+}
 
 /// Returns the result of [`problems::find`], with the dates of own certificates.
 pub fn find(store: &Store, members: Option<&[MemberStatus]>, now: Timestamp) -> Vec<Problem> {
@@ -31,11 +42,13 @@ pub fn outside(store: &Store, members: Option<&[MemberStatus]>, now: Timestamp) 
 }
 
 /// Returns the problems with the state that has them. Without a leader, that is the last state of this manager.
-pub async fn list(manager: &ManagerHandle) -> Result<(Store, Vec<Problem>), Failure> {
-    let reading = tokio::time::timeout(LEADER_TIMEOUT, manager.read());
-    let members = match reading.await {
-        Ok(Ok(_)) => Some(manager.members().await),
-        _ => None,
+pub async fn list(
+    manager: &ManagerHandle,
+    is_alone: bool,
+) -> Result<(Store, Vec<Problem>), Failure> {
+    let members = match has_leader(manager, is_alone).await {
+        true => Some(manager.members().await),
+        false => None,
     };
 
     let store = manager.local();

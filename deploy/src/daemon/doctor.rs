@@ -1,6 +1,7 @@
 //! Gathers the facts about this machine for `shoal doctor`: in the daemon, or in the client if no daemon answers.
 //! Nothing here writes a file or loads a module.
 
+pub(super) mod alone;
 mod kernel;
 mod start;
 
@@ -152,6 +153,13 @@ fn disk(folder: &Path, min_free: Option<MinFree>) -> Option<Disk> {
     })
 }
 
+fn certificate(node: &Node) -> Option<Validity> {
+    node.certificate().map(|subject| Validity {
+        not_before: subject.not_before,
+        not_after: subject.not_after,
+    })
+}
+
 fn daemon(settings: &Settings, sockets: Vec<PathBuf>, node: &Node) -> Daemon {
     let status = node.status();
     let membership_fault = match status.state {
@@ -176,10 +184,7 @@ fn daemon(settings: &Settings, sockets: Vec<PathBuf>, node: &Node) -> Daemon {
         sockets,
         is_locked: status.state == LocalNodeState::Locked,
         membership_fault,
-        certificate: node.certificate().map(|subject| Validity {
-            not_before: subject.not_before,
-            not_after: subject.not_after,
-        }),
+        certificate: certificate(node),
         backup_age: last_backup.map(|time| now.since(time)),
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn start(
 ) -> Operations {
     let worker = Arc::clone(&servers.backups);
     let proxy = Arc::clone(&servers.proxy);
+    let examine_alone = super::doctor::alone::examiner(node, &proxy);
     let node: Arc<dyn NodeControl> = Arc::new(node.clone());
     let advisories = Arc::new(Advisories::new(store, engine.clone(), Arc::clone(&node)));
     let policy = Checker {
@@ -54,6 +55,7 @@ pub(super) fn start(
             let proxy = Arc::clone(&proxy);
             async move { proxy.counts().await }.boxed()
         }),
+        examine_alone,
         usage: Arc::default(),
         membership_changed: Arc::default(),
     };

@@ -109,7 +109,7 @@ fn the_cures_make_a_cluster_healthy_and_lost_managers_are_named() -> anyhow::Res
     await_checks(
         &lab,
         "m1",
-        "no-leader manager-unreachable membership node-not-checked",
+        "no-leader manager-unreachable alone node-not-checked",
     )?;
     lab.down()
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
+use shoal_doctor::alone::Alone;
 use shoal_engine::container::ListOptions;
 use shoal_engine::events::Delivery;
 use shoal_engine::model::image::ImageListOptions;
@@ -110,6 +111,7 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
     let engine = serde_json::to_value(context.engine.info().await)
         .map_err(|error| Failure::internal(&error))?;
     let volume_drivers = context.engine.volumes().drivers().await?;
+    let alone = context.alone().await;
     let facts = context.facts.load();
     let [http_proxy, https_proxy, no_proxy] = &facts.proxies;
     let mut info = json!({
@@ -139,11 +141,11 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
         info.insert("Debug".to_owned(), json!(facts.debug));
         info.insert(
             "Warnings".to_owned(),
-            warnings(info.get("Warnings"), &context),
+            warnings(info.get("Warnings"), &context, alone.as_ref()),
         );
         info.insert(
             "Swarm".to_owned(),
-            swarm::info::info(&context, &request.caller).await,
+            swarm::info::info(&context, &request.caller, alone.as_ref()).await,
         );
         gate::shown::info(info, request.version);
     }
@@ -186,7 +188,7 @@ fn generic_resources(context: &Context) -> Value {
     list_or_null(all.iter().map(|one| json!(one)).collect())
 }
 
-fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
+fn warnings(of_engine: Option<&Value>, context: &Context, alone: Option<&Alone>) -> Value {
     let has_strays = context.node.status().state == LocalNodeState::Inactive
         && !context.engine.list_task_containers().is_empty();
     let facts = context.facts.load();
@@ -201,6 +203,12 @@ fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
         .map(|text| json!(text))
         .chain(of_engine)
         .chain(has_strays.then(|| json!(format!("WARNING: {STRAY_TASKS}"))))
+        .chain(
+            alone
+                .into_iter()
+                .flat_map(swarm::alone::warnings)
+                .map(Value::String),
+        )
         .collect();
     list_or_null(all)
 }

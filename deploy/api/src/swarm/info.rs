@@ -1,6 +1,7 @@
 //! The `Swarm` member of the response to `info`.
 
 use serde_json::{Value, json};
+use shoal_doctor::alone::Alone;
 use shoal_node::control::LocalNodeStatus;
 use shoal_proto::spec::NodeRole;
 
@@ -9,11 +10,14 @@ use crate::access::{Caller, hide};
 use crate::context::Context;
 
 /// Returns the `Swarm` member of the response to `info`.
-pub(crate) async fn info(context: &Context, caller: &Caller) -> Value {
+pub(crate) async fn info(context: &Context, caller: &Caller, alone: Option<&Alone>) -> Value {
     let status = context.node.status();
     let mut info = local(&status);
     if let Some(level) = status.level {
         info["Level"] = json!(level);
+    }
+    if let Some(alone) = alone {
+        info["Alone"] = super::alone::info(alone);
     }
     if let Some(loss) = &status.recovery_loss {
         info["Warnings"] = json!([format!("WARNING: {loss}")]);

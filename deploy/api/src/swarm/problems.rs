@@ -15,7 +15,7 @@ use shoal_proto::receiver::{Receiver, ReceiverRequest};
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
-use super::model;
+use super::{alone, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -26,12 +26,17 @@ type Answer = Result<Response, ApiError>;
 const LONGEST_MUTE_S: u64 = 366 * 24 * 60 * 60;
 
 pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
-    let cluster = Cluster::unconfirmed(&context)?;
-    let (store, found) = problems::list(cluster.manager()).await?;
-    let now = cluster.manager().now();
-    json(&Vec::from_iter(
-        found.iter().map(|problem| listed(&store, problem, now)),
-    ))
+    let own = context.alone().await;
+    let of_cluster = match Cluster::unconfirmed(&context) {
+        Ok(cluster) => {
+            let (store, found) = problems::list(cluster.manager(), own.is_some()).await?;
+            let now = cluster.manager().now();
+            Vec::from_iter(found.iter().map(|problem| listed(&store, problem, now)))
+        }
+        Err(_) if own.is_some() => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    json(&alone::with_problems(of_cluster, own.as_ref()))
 }
 
 fn listed(store: &Store, problem: &Problem, now: Timestamp) -> model::ListedProblem {
@@ -65,7 +70,7 @@ pub(crate) async fn mute(context: Arc<Context>, request: Request) -> Answer {
     // A muted problem has a record even while it is absent.
     let key = request.query.text("id");
     let id = ProblemId::of(key);
-    let (store, present) = problems::list(cluster.manager()).await?;
+    let (store, present) = problems::list(cluster.manager(), false).await?;
     let recorded = store
         .problem_record(id)
         .map(|record| record.problem.clone());

@@ -113,7 +113,7 @@ impl Failover {
 
     /// Returns whether the command can neither take another manager nor learn of one.
     pub(super) fn is_needless(&self) -> bool {
-        self.managers.len() == 1 && self.scope != Scope::Cluster
+        self.managers.len() == 1 && !self.scope.concerns_cluster()
     }
 
     /// Returns the address of the manager in use. Before a request, that is the first manager.
@@ -134,7 +134,7 @@ impl Failover {
         payload: Payload,
     ) -> anyhow::Result<Response> {
         let index = self.chosen().await?;
-        if self.scope != Scope::Cluster || self.managers.len() == 1 {
+        if !self.scope.concerns_cluster() || self.managers.len() == 1 {
             let manager = &self.managers[index];
             return manager.send(method, target, headers, payload).await;
         }
@@ -240,7 +240,7 @@ impl Failover {
         if former != index {
             let consequence = match self.scope {
                 Scope::Engine => "; containers and images are those of that machine",
-                Scope::Cluster | Scope::FirstManager => "",
+                Scope::Cluster | Scope::Report | Scope::FirstManager => "",
             };
             output::note(format!(
                 "WARNING: using the manager {} instead of {}{consequence}",

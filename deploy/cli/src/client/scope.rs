@@ -7,6 +7,8 @@ use clap::ArgMatches;
 pub(crate) enum Scope {
     /// Every manager with a leader gives the same result.
     Cluster,
+    /// As `Cluster`, but a manager without a leader has an answer, too, so no leader is awaited.
+    Report,
     /// Concerns the containers or images of one machine, or a task on any node. Uses the first
     /// manager if its daemon answers at all, and otherwise another one.
     Engine,
@@ -16,7 +18,9 @@ pub(crate) enum Scope {
 
 /// Commands with a scope, separated by commas. A subcommand's entry precedes that of its parent.
 /// Commands without an entry concern the cluster.
-const COMMANDS: [(Scope, &str); 2] = [
+const COMMANDS: [(Scope, &str); 4] = [
+    (Scope::Report, "problems"),
+    (Scope::Cluster, "problems mute, problems unmute"),
     (
         Scope::Engine,
         "build, builder, cp, diff, doctor, events, exec, export, history, image, images, import, \
@@ -49,6 +53,10 @@ impl Scope {
             .unwrap_or(Self::Cluster)
     }
 
+    pub(crate) const fn concerns_cluster(self) -> bool {
+        matches!(self, Self::Cluster | Self::Report)
+    }
+
     fn listed(command: &str) -> Option<Self> {
         let has_command = |names: &str| names.split(", ").any(|name| name == command);
         let found = COMMANDS.into_iter().find(|(_, names)| has_command(names));
@@ -77,6 +85,8 @@ mod tests {
         for (line, scope) in [
             ("service rm web", Scope::Cluster),
             ("swarm join-token worker", Scope::Cluster),
+            ("problems", Scope::Report),
+            ("problems mute disk:w1", Scope::Cluster),
             ("swarm leave --force", Scope::FirstManager),
             ("container list", Scope::Engine),
             ("container remove web", Scope::FirstManager),

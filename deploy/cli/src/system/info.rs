@@ -152,6 +152,18 @@ fn text(info: &Value, host: &str) -> String {
     lines.0
 }
 
+fn alone(lines: &mut Lines, alone: &Value) {
+    lines.put_text(2, "Alone Since", alone.text("Since"));
+    for task in alone.items("Tasks") {
+        let mut state = task.text("State").to_owned();
+        if task.number("Restarts") > 0 {
+            state += &format!(" (restarts: {})", task.number("Restarts"));
+        }
+        lines.put(3, task.text("Name"), state);
+        lines.put_text(4, "Reason", task.text("Reason"));
+    }
+}
+
 fn swarm(lines: &mut Lines, swarm: &Value) {
     lines.put(1, "Swarm", swarm.text("LocalNodeState"));
     if ["inactive", "locked", ""].contains(&swarm.text("LocalNodeState")) {
@@ -164,6 +176,7 @@ fn swarm(lines: &mut Lines, swarm: &Value) {
     if let Some(level) = swarm.at("Level").as_u64() {
         lines.put(2, "Level", level);
     }
+    alone(lines, swarm.at("Alone"));
     let cluster = swarm.at("Cluster");
     if let Some(value) = cluster.at("Spec.Labels")[HOLD_LEVEL].as_str() {
         lines.put(2, "Hold Level", value);

@@ -20,6 +20,9 @@ use crate::output;
 /// gets the manager's reason.
 const CHOICE_LIMIT: Duration = Duration::from_secs(15);
 
+/// Time after which a manager without a leader may give a report.
+const REPORT_PATIENCE: Duration = Duration::from_secs(3);
+
 /// Time before another manager may serve a command that concerns one machine. A lost packet or a slow
 /// login of the first manager must not lead such a command to other containers.
 const ENGINE_PATIENCE: Duration = Duration::from_millis(2500);
@@ -74,7 +77,10 @@ impl Failover {
         let preferred = self.preferred();
         let (index, probe) = match self.race(preferred).await {
             Ok(winner) => winner,
-            Err(failures) => return self.fall_back(start, &failures),
+            Err(failures) => match self.reporter(start, &failures) {
+                Some(index) => return Ok(index),
+                None => return self.fall_back(start, &failures),
+            },
         };
 
         let mut memory = self.memory.lock().clone();
@@ -134,10 +140,30 @@ impl Failover {
                 },
                 () = sleep_until(start + PATIENCE), if !others.is_empty() => {}
                 () = sleep_until(start + CHOICE_LIMIT) => break,
+                () = self.await_reporter(start, &failures) => break,
             }
             probes.extend(others.drain(..).map(probe));
         }
         Err(failures)
+    }
+
+    /// Returns a manager of this cluster whose daemon answers, if the command needs no leader.
+    fn reporter(&self, start: Instant, failures: &Failures) -> Option<usize> {
+        // A manager without a leader lets the probe wait, or gives up with a status.
+        let lacks_leader = |index: &usize| {
+            let failure = failures.get(index);
+            self.managers[*index].has_answered_since(start)
+                && failure.is_none_or(|error| status_of(error).is_some())
+        };
+        let found = (0..self.managers.len()).find(lacks_leader);
+        found.filter(|_| self.scope == Scope::Report)
+    }
+
+    async fn await_reporter(&self, start: Instant, failures: &Failures) {
+        sleep_until(start + REPORT_PATIENCE).await;
+        while self.reporter(start, failures).is_none() {
+            sleep(PATIENCE).await;
+        }
     }
 
     async fn probe(&self, index: usize) -> anyhow::Result<Probe> {
@@ -147,7 +173,7 @@ impl Failover {
             cluster: Some(swarm.cluster.id).filter(|id| !id.is_empty()),
             managers: Vec::new(),
         };
-        if index == 0 && self.scope != Scope::Cluster {
+        if index == 0 && !self.scope.concerns_cluster() {
             return Ok(probe);
         }
 
@@ -158,7 +184,7 @@ impl Failover {
             (Some(_), _) => {}
         }
 
-        if self.scope == Scope::Cluster {
+        if self.scope.concerns_cluster() {
             probe.managers = manager.fetch(MANAGERS).await?;
         }
         Ok(probe)

@@ -94,7 +94,7 @@ impl Memory {
     pub(super) fn substitute(&self, scope: Scope, now: Timestamp) -> Option<&str> {
         let substitute = self.substitute.as_ref()?;
         let applies = is_recent(substitute.since, SUBSTITUTE_SECONDS, now)
-            && (scope == Scope::Cluster || substitute.is_first_down);
+            && (scope.concerns_cluster() || substitute.is_first_down);
         applies.then_some(substitute.address.as_str())
     }
 
@@ -110,7 +110,7 @@ impl Memory {
     /// has a leader.
     pub(super) fn note_first_manager(&mut self, scope: Scope) {
         self.substitute
-            .take_if(|substitute| scope == Scope::Cluster || substitute.is_first_down);
+            .take_if(|substitute| scope.concerns_cluster() || substitute.is_first_down);
     }
 
     /// Returns whether the TLS addresses of the managers in `nodes` may have changed.

@@ -58,7 +58,7 @@ impl Fake {
             (State::Worker, "/info") => (200, info("")),
             (State::OtherCluster, "/info") => (200, info("theirs")),
             (_, "/info") => (200, info("ours")),
-            (_, "/containers/json") => (200, json!(self.name)),
+            (_, "/containers/json" | "/shoal/v1/problems") => (200, json!(self.name)),
             (State::Leaderless, _) => pending().await,
             (State::Worker | State::Unavailable, _) => (503, json!({"message": "no leader"})),
             (_, "/nodes") => (200, json!([{"ID": "a"}])),
@@ -324,4 +324,15 @@ async fn without_a_leader_the_first_manager_answers_unless_it_has_changed_cluste
     cluster.set(0, State::OtherCluster);
     assert!(write(&cluster.client(Scope::Cluster)).await.is_err());
     assert_eq!(cluster.writes(0), 0);
+}
+
+#[tokio::test]
+async fn a_report_comes_from_a_manager_without_a_leader_only_if_none_has_one() {
+    for (last, expected) in [(State::Silent, 2), (State::Working, 3)] {
+        let states = [State::Closing, State::OtherCluster, State::Leaderless, last];
+        let cluster = Cluster::start(&states).await;
+        let client = cluster.client(Scope::Report);
+        let answer = in_time(client.fetch("/shoal/v1/problems")).await;
+        assert_eq!(answer.unwrap(), expected);
+    }
 }
