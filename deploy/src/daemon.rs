@@ -326,16 +326,17 @@ async fn stop(node: &Node, engine: &Engine, proxy: &Proxy, settings: &Settings) 
         // The agent reports each exit, so a task is replaced exactly then.
         let stop_all = || engine.stop_containers(settings.shutdown_timeout);
         systemd::asking_for_time(async {
+            proxy.announce_shutdown().await;
             node.leave_service().await;
             stop_all().await;
             node.stop_for_long().await;
             // The start of a task may have been under way.
             stop_all().await;
+            if let Err(failure) = proxy.stop().await {
+                tracing::warn!(%failure, "cannot stop the proxy of the routes");
+            }
         })
         .await;
-        if let Err(failure) = proxy.stop().await {
-            tracing::warn!(%failure, "cannot stop the proxy of the routes");
-        }
     } else {
         tracing::info!("stopping; containers keep running");
         node.stop().await;
