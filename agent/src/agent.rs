@@ -163,6 +163,7 @@ pub struct AgentHandle {
     pub(crate) volumes: watch::Receiver<VolumeState>,
     pub(crate) local: Arc<Local>,
     reconnect: Arc<Mutex<CancellationToken>>,
+    suggested_managers: Arc<Mutex<Vec<String>>>,
     leave: CancellationToken,
 }
 
@@ -179,6 +180,11 @@ impl AgentHandle {
     /// Closes the session and opens a new one with the node's current certificate.
     pub fn reconnect(&self) {
         self.reconnect.lock().cancel();
+    }
+
+    /// Makes the agent try these addresses instead of the known ones, until it is given an empty list.
+    pub fn suggest_managers(&self, managers: Vec<String>) {
+        *self.suggested_managers.lock() = managers;
     }
 
     /// Announces that the node leaves the cluster or shuts down, so that the manager does not wait for further
@@ -199,6 +205,7 @@ impl<E: Executor> Agent<E> {
             volumes: volumes.subscribe(),
             local: Local::new(options.storage.clone(), &*options.clock),
             reconnect: Arc::default(),
+            suggested_managers: Arc::default(),
             leave: CancellationToken::new(),
         };
         (
@@ -368,10 +375,13 @@ impl<E: Executor> Agent<E> {
     }
 
     /// Returns the list of managers that the last session provided. Before the first session, the list is that
-    /// of the options.
+    /// of the options. A suggested list overrides both.
     fn known_managers(&self) -> Vec<String> {
+        let suggested = self.handle.suggested_managers.lock().clone();
         let info = self.info.borrow();
-        if info.managers.is_empty() {
+        if !suggested.is_empty() {
+            suggested
+        } else if info.managers.is_empty() {
             self.options.managers.clone()
         } else {
             info.managers.clone()

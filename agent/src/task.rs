@@ -126,7 +126,7 @@ impl<C: Controller> Actor<C> {
             delay: RestartDelay::new(&task, stored.is_some()),
             wanted,
             is_leaving: false,
-            is_outdated: stored.is_some() || task.status.is_leaving,
+            is_outdated: stored.is_some() || task.status.is_out_of_service,
             shares_data: stored.map(|run| run.shares_data),
             published: None,
             controller,
@@ -433,7 +433,7 @@ impl<C: Controller> Actor<C> {
             has_shared_volumes: self.controller.has_shared_volumes(),
             shared_mounts: self.controller.shared_mounts(),
             restarts: life.restarts,
-            is_leaving: self.is_out_of_service(),
+            is_out_of_service: self.is_out_of_service(),
             ..TaskStatus::default()
         };
 

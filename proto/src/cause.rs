@@ -48,7 +48,7 @@ impl TaskStatus {
     /// Returns whether the task can answer requests. An unhealthy task runs until its node has stopped it.
     pub fn can_serve(&self) -> bool {
         self.state == TaskState::Running
-            && !self.is_leaving
+            && !self.is_out_of_service
             && self.cause() != Some(Cause::Unhealthy)
     }
 

@@ -40,6 +40,9 @@ pub struct Move {
     /// The task that runs until this one takes over.
     pub from: TaskId,
     pub reason: MoveReason,
+    /// Whether the move separates replicas, so that this task starts first whatever the update order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub separates: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +73,29 @@ pub struct Rebalance {
     pub error: String,
     /// Nodes with a later `offered_in` start another automatic rebalancing.
     pub covers_version: u64,
+    /// A running rebalancing has it if it moves only one task, because all replicas share a node. One that has ended
+    /// has it if it limits the next separation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub separation: Option<Separation>,
+}
+
+/// The limits of a rebalancing that separates replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Separation {
+    /// Number of tasks that this rebalancing has created.
+    pub attempts: u32,
+    /// Only a node with a later [`Steady::version`] gets a task. The others have had their turn.
+    pub covers_version: u64,
+}
+
+/// The beginning of the time in which a node has been active and in touch without a break.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Steady {
+    pub since: Timestamp,
+    /// Version of the store at that time.
+    pub version: u64,
 }
 
 impl Rebalance {
@@ -186,6 +212,11 @@ impl Service {
         self.history
             .iter()
             .rfind(|former| former.revision.outcome == Outcome::Good)
+    }
+
+    pub fn is_separating(&self) -> bool {
+        let last = self.rebalance.as_ref();
+        last.is_some_and(|last| last.is_running && last.separation.is_some())
     }
 
     pub fn is_rebalancing(&self) -> bool {

@@ -283,6 +283,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/swarm", Admin => cluster::inspect),
         route!(POST "/swarm/init", Admin => cluster::init),
         route!(POST "/swarm/join", Admin => cluster::join),
+        route!(POST "/shoal/v1/reconnect", Admin => cluster::reconnect),
         route!(POST "/swarm/leave", Admin => cluster::leave),
         route!(POST "/swarm/update", Admin => cluster::update),
         route!(GET "/swarm/unlockkey", Admin => cluster::unlock_key),

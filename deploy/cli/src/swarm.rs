@@ -3,6 +3,7 @@
 mod backup;
 mod ca;
 pub(crate) mod import;
+pub(crate) mod reconnect;
 mod settings;
 pub(crate) mod site;
 mod token;
@@ -46,6 +47,7 @@ enum SwarmCommand {
     Join(JoinArgs),
     JoinToken(token::JoinTokenArgs),
     Leave(LeaveArgs),
+    Reconnect(reconnect::ReconnectArgs),
     Restore(backup::RestoreArgs),
     Unlock(UnlockArgs),
     UnlockKey(UnlockKeyArgs),
@@ -422,6 +424,7 @@ impl SwarmArgs {
                 output::line("Node left the swarm.")
             }
             SwarmCommand::Backup(args) => args.run(context).await,
+            SwarmCommand::Reconnect(args) => args.run(context).await,
             SwarmCommand::Restore(args) => args.run(context).await,
             SwarmCommand::Unlock(args) => args.run(context).await,
             SwarmCommand::Upgrade(args) => Box::pin(args.run(context)).await,

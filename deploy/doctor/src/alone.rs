@@ -8,8 +8,8 @@ use crate::finding::{Finding, Object};
 
 const START_MANAGER: &str = "ssh MANAGER systemctl start shoal";
 const STORE_KEYS: &str = "ssh MANAGER shoal swarm update --store-secrets all";
-const ADVICE: &str = "start the managers or repair the way to them, and if they are lost for good, \
-    read \"Backup and recovery\" in the manual";
+const ADVICE: &str = "start the managers or repair the way to them; if they have a new address, \
+    run `shoal swarm reconnect ADDRESS` on this node; if they are lost for good, read \"Backup and recovery\" in the manual";
 /// Largest number of tasks that one sentence names.
 const NAMED_TASKS: usize = 20;
 

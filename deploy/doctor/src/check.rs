@@ -182,6 +182,8 @@ checks! {
         "the logs of a service can fill the disk";
     SERVICE_VOLUME = "service-volume", Warning,
         "a single replica may move to another node and start without its data";
+    SERVICE_ONE_NODE = "service-one-node", Warning,
+        "all replicas of a service share one node, and would fail with it";
     SERVICE_PRIVILEGED = "service-privileged", Warning,
         "a service has the privileges to take over its nodes";
     SERVICE_SOCKET = "service-socket", Warning,

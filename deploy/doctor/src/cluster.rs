@@ -4,6 +4,7 @@ mod answer;
 mod backup_passwords;
 mod boot;
 mod clocks;
+mod crowding;
 mod managers;
 mod passwords;
 mod paths;
@@ -26,6 +27,7 @@ pub use self::answer::{Answer, FailedDial};
 pub use self::backup_passwords::PasswordFault;
 pub use self::boot::Boot;
 pub use self::clocks::Offset;
+pub use self::crowding::Crowded;
 pub use self::paths::plan_dials;
 use crate::certificate::Validity;
 use crate::check::{NODE_NOT_CHECKED, VOLUME_DEFAULT};
@@ -45,6 +47,7 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     pub overlays: Vec<Overlay>,
     pub services: Vec<Service>,
+    pub crowded: Vec<Crowded>,
     /// The affinity of single replicas that name none; `None` while the cluster's level knows no volumes.
     pub default_affinity: Option<VolumeAffinity>,
     /// Whether the cluster's state goes to a backup target, whose failures are among the troubles.
@@ -137,6 +140,7 @@ impl Cluster {
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
         findings.extend(services::check(self));
+        findings.extend(self.crowded.iter().map(crowding::check));
         findings.extend(self.check_default_affinity());
         findings.extend(self.backup_passwords.iter().map(backup_passwords::check));
 

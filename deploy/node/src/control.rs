@@ -157,6 +157,9 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Joins a cluster. Returns when the node is active.
     fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<(), Failure>>;
 
+    /// Tells a member new addresses of its managers, `host[:port]`. Returns when the node has a session.
+    fn reconnect(&self, remote_addrs: Vec<String>) -> BoxFuture<'_, Result<(), Failure>>;
+
     /// Leaves the cluster and deletes the cluster's data on this node. A manager needs `force`.
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<(), Failure>>;
 

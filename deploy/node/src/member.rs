@@ -2,6 +2,7 @@
 //! changes of the node's role.
 
 mod moving;
+mod reconnect;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -607,9 +608,15 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
         core.options.entropy.clone(),
     );
     let mut logged = None;
+    let mut listed = Vec::new();
     loop {
         let info = session.borrow_and_update().clone();
-        core.remember_managers(&info.managers);
+        // The list of an ended session must not replace the addresses that a user has given since.
+        if info.connected || info.managers != listed {
+            listed.clone_from(&info.managers);
+            core.remember_managers(&listed);
+            agent.suggest_managers(Vec::new());
+        }
         if info.connected
             && let Err(failure) = policy_file::write(&core.options.data_dir, &info.image_policy)
         {

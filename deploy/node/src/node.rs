@@ -262,7 +262,9 @@ impl Node {
 
     fn begin(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
         self.shared.operation.try_lock().map_err(|_| {
-            Failure::unavailable("another init, join, unlock or leave of this node is in progress")
+            Failure::unavailable(
+                "another init, join, reconnect, unlock or leave of this node is in progress",
+            )
         })
     }
 
@@ -472,6 +474,24 @@ impl Node {
         }
     }
 
+    async fn do_reconnect(&self, remote_addrs: Vec<String>) -> Result<(), Failure> {
+        let remotes = remote_addrs.iter().map(|addr| address::remote(addr));
+        let remotes = remotes.collect::<Result<Vec<_>, _>>()?;
+        if remotes.is_empty() {
+            return Err(Failure::invalid("name the address of a manager"));
+        }
+
+        let _operation = self.begin()?;
+        let obstacle = match self.membership() {
+            Membership::Member(member) => return member.reconnect(&remotes).await,
+            Membership::None => "is not part of a swarm: use `shoal swarm join`".to_owned(),
+            Membership::Pending => "is still starting: try again".to_owned(),
+            Membership::Locked => "is locked: run `shoal swarm unlock`".to_owned(),
+            Membership::Broken(reason, _) => format!("cannot start as a member: {reason}"),
+        };
+        Err(Failure::unavailable(format!("this node {obstacle}")))
+    }
+
     async fn do_leave(&self, force: bool) -> Result<(), Failure> {
         let _operation = self.begin()?;
         let departure = match self.membership() {
@@ -571,6 +591,10 @@ impl NodeControl for Node {
 
     fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<(), Failure>> {
         self.do_join(request).boxed()
+    }
+
+    fn reconnect(&self, remote_addrs: Vec<String>) -> BoxFuture<'_, Result<(), Failure>> {
+        self.do_reconnect(remote_addrs).boxed()
     }
 
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<(), Failure>> {

@@ -36,7 +36,7 @@ pub struct Machine {
 pub enum Action {
     Found,
     Join(Role),
-    /// The machine is a node of the cluster already, and keeps its role.
+    /// The machine is a node of the cluster already, and keeps its role. It learns the managers' present addresses.
     Keep,
 }
 

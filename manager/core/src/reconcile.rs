@@ -30,7 +30,7 @@ use crate::scheduler;
 use crate::scheduler::reclaim;
 use crate::services::job;
 use crate::services::orchestrator;
-use crate::services::rollout::rebalance;
+use crate::services::rollout::rebalance::{self, separation};
 use crate::services::stack;
 use crate::services::update;
 use crate::slot::drain;
@@ -56,6 +56,10 @@ pub struct Dirty {
     pub stacks: BTreeSet<StackId>,
     /// Services with new tasks that need an address or a node.
     pub groups: BTreeSet<ServiceId>,
+    /// Further services whose replicas share a node, and may have to be separated.
+    pub crowded: BTreeSet<ServiceId>,
+    /// Further nodes on which a task has released room that a separation may need.
+    pub vacated: BTreeSet<NodeId>,
     /// Whether addresses, ports or node resources were released, so that waiting tasks may fit now.
     pub capacity: bool,
     /// Services with a spec that the updater has not seen yet.
@@ -112,6 +116,9 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     allocator::allocate_nodes(&mut draft, &nodes, reclaim::reclaim);
     enforcer::enforce(&mut draft, &dirty.nodes, &dirty.specs);
     orchestrate(&mut draft, &mut dirty);
+    dirty.crowded.extend(&dirty.services);
+    dirty.vacated.extend(&dirty.nodes);
+    separation::start(&mut draft, &dirty.crowded, &dirty.vacated);
     place(&mut draft, &dirty);
     let removed = networks_to_delete(store, &dirty);
     enforcer::orphan_on_networks(&mut draft, &removed);

@@ -57,7 +57,7 @@ use crate::store::draft::Draft;
 use crate::store::plan::Due;
 use crate::store::plan::SlotKey;
 use crate::volumes::awaited_restore;
-pub(crate) use balance::balance;
+pub(crate) use balance::{Vacancy, balance, vacancy};
 pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
 pub(crate) use explain::bytes;

@@ -1,5 +1,6 @@
 //! Turns services into tasks: checks of specs, revisions, orchestration, updates, jobs and stacks.
 
+pub mod crowding;
 pub mod decisions;
 pub(crate) mod job;
 pub(crate) mod orchestrator;

@@ -94,10 +94,11 @@ const UPDATES: Group<ServiceSpec> = Group {
         },
         Extension {
             label: REBALANCE,
-            help: "Move tasks to nodes that join or return",
+            help: "Move tasks to nodes that join or return; without a mode, one task moves if all \
+                replicas share a node",
             flag: Flag::Choice("MODE", &["auto", "manual"]),
             values: "auto or manual",
-            default: "manual",
+            default: "separate replicas",
             example: "auto",
             is_secret: false,
             deployer: Allowed::Any,
@@ -229,6 +230,15 @@ fn set_canaries(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let count: u64 = text.parse().ok()?;
     spec.canaries = (count > 0).then_some(count);
     Some(())
+}
+
+impl ServiceSpec {
+    /// Returns whether the user has forbidden automatic moves. The value `manual` has no typed field, because releases
+    /// that would drop such a field accept the label.
+    pub fn rebalances_only_by_hand(&self) -> bool {
+        let mode = self.labels.get(REBALANCE);
+        mode.is_some_and(|mode| mode.trim().eq_ignore_ascii_case("manual"))
+    }
 }
 
 fn set_rebalances(spec: &mut ServiceSpec, text: &str) -> Option<()> {

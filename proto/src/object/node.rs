@@ -11,7 +11,7 @@ use crate::encryption::{PublicKey, TunnelEnd};
 use crate::host_network::HostNetwork;
 use crate::id::NodeId;
 use crate::level::Feature;
-use crate::rollout::Drain;
+use crate::rollout::{Drain, Steady};
 use crate::spec::{NamedResources, NodeRole, NodeSpec, Platform, ResourceAmount};
 use crate::time::Timestamp;
 
@@ -168,6 +168,10 @@ pub struct Node {
     /// while it takes no tasks. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_in: Option<u64>,
+    /// `None` while the node takes no tasks, is silent or restarts. It begins again with other labels, and at the end
+    /// of disk pressure. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub steady: Option<Steady>,
     /// `None` until the node has reported a key for an encrypted network. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<TunnelEnd>,

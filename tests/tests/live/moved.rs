@@ -66,6 +66,51 @@ fn a_single_node_keeps_serving_when_its_address_changes() -> anyhow::Result<()> 
 }
 
 #[test]
+fn a_worker_reconnects_to_the_new_address_of_the_only_manager() -> anyhow::Result<()> {
+    let lab = Lab::up("reconnect", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    let id = lab.ok("w1", "info --format {{.Swarm.NodeID}}")?;
+    let pinned = format!("--constraint node.id=={id}");
+    lab.service("m1", "s", &pinned, &["sleep", "1000"])?;
+    converged(&lab, "m1", "s", "1/1")?;
+    let containers = lab.ok("w1", "ps -q")?;
+    let stored = || std::fs::read_to_string(format!("{}/w1/data/cluster/node.json", lab.dir()));
+    let reconnect = |addr: &str| lab.own_cli("w1", &format!("swarm reconnect {addr}"))?.ok();
+
+    let addr = readdress(&lab, "m1", "41")?;
+    shown_at(&lab, "m1", "m1", &addr)?;
+    let before = stored()?;
+    let refused = reconnect(&format!("{addr}:2399")).err();
+    let refused = format!("{:#}", refused.context("a closed port was accepted")?);
+    ensure!(refused.contains("changed nothing"), "{refused}");
+    ensure!(stored()? == before, "a wrong address was stored");
+
+    reconnect(&addr)?;
+    ensure!(stored()?.contains(&addr), "the address was not stored");
+    let is_back = || {
+        let error = lab.ok("w1", "info --format {{.Swarm.Error}}")?;
+        let format = "{{.Status.State}}";
+        let state = lab.ok("m1", &format!("node inspect --format {format} {id}"))?;
+        ensure!(error.is_empty() && state == "ready", "{state}: {error}");
+        Ok(())
+    };
+    until(10, "w1 is ready under its id", is_back)?;
+    converged(&lab, "m1", "s", "1/1")?;
+    ensure!(
+        lab.ok("w1", "ps -q")? == containers,
+        "the task was replaced"
+    );
+
+    // The command does no harm to a connected node, and the address outlasts the daemon.
+    reconnect(&addr)?;
+    lab.shoal(&["kill", "w1", "-9"])?.ok()?;
+    lab.shoal(&["start", "w1"])?.ok()?;
+    lab.service("m1", "later", &pinned, &["sleep", "1000"])?;
+    converged(&lab, "m1", "later", "1/1")?;
+    lab.down()
+}
+
+#[test]
 fn managers_and_overlay_networks_follow_new_addresses() -> anyhow::Result<()> {
     let lab = Lab::up("roam", 3, 0)?;
     lab.load_image(&["m1", "m2", "m3"])?;

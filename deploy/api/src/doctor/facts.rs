@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::cluster::{
-    Boot, Cluster, Manager, Node, Outcome, Overlay, PasswordFault, Service,
+    Boot, Cluster, Crowded, Manager, Node, Outcome, Overlay, PasswordFault, Service,
 };
 use shoal_doctor::{Finding, Object, Severity, Validity};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
 use shoal_manager_core::network::encryption;
 use shoal_manager_core::report::{boot, doctor, trouble};
+use shoal_manager_core::services::crowding::Crowding;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
@@ -37,6 +38,7 @@ impl View {
             now: self.now,
             has_leader: self.has_leader,
             nodes: self.nodes(),
+            crowded: self.crowded(),
             overlays: overlays.map(|one| self.overlay(one)).collect(),
             services: self
                 .store
@@ -144,6 +146,24 @@ impl View {
             is_encrypted: encryption::is_encrypted(&self.store, network),
             nodes,
         }
+    }
+
+    fn crowded(&self) -> Vec<Crowded> {
+        let mut crowded = Vec::new();
+        for service in self.store.services() {
+            let Some(found) = Crowding::of(&self.store, service, self.now) else {
+                continue;
+            };
+            let last = service.rebalance.as_ref();
+            crowded.push(Crowded {
+                service: service.spec.name.clone(),
+                node: self.store.node_name(found.node),
+                vacant_node: self.store.node_name(found.vacant_node),
+                can_rebalance: found.can_rebalance,
+                last_error: last.map(|last| last.error.clone()).unwrap_or_default(),
+            });
+        }
+        crowded
     }
 
     fn service(&self, spec: &ServiceSpec) -> Service {

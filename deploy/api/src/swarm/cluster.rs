@@ -53,11 +53,25 @@ pub(crate) async fn init(context: Arc<Context>, mut request: Request) -> Answer 
 pub(crate) async fn join(context: Arc<Context>, mut request: Request) -> Answer {
     let body: model::JoinBody = request.json_without_nulls().await?;
     let join = convert::join_request(body)?;
-    if context.node.status().state != LocalNodeState::Inactive {
+    let status = context.node.status();
+    let is_lost_worker = status.state == LocalNodeState::Active
+        && !status.control_available
+        && !status.error.is_empty();
+    if is_lost_worker {
+        let hint = "If its manager has a new address, run \"shoal swarm reconnect HOST:PORT\".";
+        return Err(Failure::unavailable(format!("{MEMBER} {hint}")).into());
+    }
+    if status.state != LocalNodeState::Inactive {
         return Err(Failure::unavailable(MEMBER).into());
     }
     context.node.join(join).await?;
     context.operations.membership_changed.notify_one();
+    Ok(empty(StatusCode::OK))
+}
+
+pub(crate) async fn reconnect(context: Arc<Context>, mut request: Request) -> Answer {
+    let body: model::ReconnectBody = request.json_without_nulls().await?;
+    context.node.reconnect(body.remote_addrs).await?;
     Ok(empty(StatusCode::OK))
 }
 

@@ -160,3 +160,10 @@ pub struct JoinBody {
 pub struct UnlockBody {
     pub unlock_key: String,
 }
+
+/// New addresses of the managers of a node's cluster, each `host[:port]`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ReconnectBody {
+    pub remote_addrs: Vec<String>,
+}

@@ -34,7 +34,7 @@ const COMMANDS: [(Scope, &str); 4] = [
         "attach, checkpoint, commit, compose, container, create, kill, pause, rename, restart, rm, \
          rmi, run, start, stop, unpause, update, wait, builder prune, image prune, image rm, \
          network connect, network create, network disconnect, network prune, network rm, \
-         swarm init, swarm join, swarm leave, \
+         swarm init, swarm join, swarm leave, swarm reconnect, \
          swarm restore, swarm unlock, system prune, volume create, volume prune, volume rm",
     ),
 ];

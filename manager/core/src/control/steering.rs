@@ -160,8 +160,10 @@ fn rebalance(store: &Store, service: &Service) -> Result<Service, Failure> {
         ));
     }
     let mut started = service.clone();
-    if !service.is_rebalancing() {
-        started.rebalance = Some(Rebalance::started(store.version()));
+    match started.rebalance.as_mut().filter(|last| last.is_running) {
+        // The user wants an even spread, not only the one move of a separation.
+        Some(running) => running.separation = None,
+        None => started.rebalance = Some(Rebalance::started(store.version())),
     }
     Ok(started)
 }

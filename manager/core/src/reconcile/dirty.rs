@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 
 use shoal_proto::id::StackId;
 use shoal_proto::object::{Network, Node, Service, Task, Volume};
-use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
 use crate::network::allocator;
+use crate::services::rollout::rebalance::separation;
 use crate::services::update;
 use crate::slot::drain;
 use crate::slot::restart::is_gone;
 use crate::slot::wait::is_unplaced;
 use crate::store::change::{Object, ObjectKey};
 use crate::store::plan::{Due, SlotKey};
-use crate::store::{Event, Store, stack_name};
+use crate::store::{Event, Store, host_ports, stack_name};
 use crate::volumes::moves::{is_drained, may_be_tied};
 
 impl Dirty {
@@ -51,8 +52,12 @@ impl Dirty {
                 (before, Some(Object::Task(after))) => {
                     let before = before.as_ref().and_then(as_task);
                     dirty.task(store, before, after);
+                    dirty.spread(store, before, Some(after));
                 }
-                (Some(Object::Task(before)), None) => dirty.deleted_task(store, before),
+                (Some(Object::Task(before)), None) => {
+                    dirty.deleted_task(store, before);
+                    dirty.spread(store, Some(before), None);
+                }
                 (_, Some(Object::Network(network))) => dirty.network(store, network),
                 (Some(Object::Service(_)), None) => dirty.capacity = true,
                 (Some(Object::Network(_)), None) => {
@@ -285,7 +290,7 @@ impl Dirty {
             || service.is_some_and(|service| service.is_rebalancing());
         // An update leaves a new task of an older spec alone until the scheduler has judged it.
         let is_refused = is_unplaced(after) && before.is_none_or(|old| !is_unplaced(old));
-        let conduct = |task: &Task| (task.status.restarts, task.status.is_leaving);
+        let conduct = |task: &Task| (task.status.restarts, task.status.is_out_of_service);
         let is_news_for_update = before.is_some_and(|old| conduct(old) != conduct(after))
             && service.is_some_and(|service| service.update_status.is_some());
         if is_moving
@@ -294,6 +299,32 @@ impl Dirty {
                 && service.is_some_and(|service| waits_for_task(service))
         {
             self.services.insert(after.service_id);
+        }
+    }
+
+    /// A task that begins to run or goes away may allow the separation of its own service, or make room for another.
+    fn spread(&mut self, store: &Store, before: Option<&Task>, after: Option<&Task>) {
+        let Some(old) = before.filter(|_| store.separates_replicas()) else {
+            return;
+        };
+        let phase = |task: &Task| {
+            let has_ended = task.status.state.is_terminal();
+            (task.is_serving(), task.is_runnable(), has_ended)
+        };
+        if after.is_some_and(|new| phase(new) == phase(old)) {
+            return;
+        }
+
+        let service = store.service(old.service_id);
+        if service.is_some_and(|service| separation::source(store, service).is_some()) {
+            self.crowded.insert(old.service_id);
+        }
+
+        let has_held_room = !old.status.state.is_terminal()
+            && (old.spec.resources.reservations != ResourceAmount::default()
+                || host_ports(&old.ports).next().is_some());
+        if has_held_room && !after.is_some_and(Task::is_serving) {
+            self.vacated.extend(old.node_id);
         }
     }
 
@@ -384,6 +415,7 @@ fn matters(old: &Node, new: &Node) -> bool {
         || old.status.silent != new.status.silent
         || old.spec != new.spec
         || old.drain != new.drain
+        || old.steady != new.steady
         || old.status.addr != new.status.addr
         || old.certificate_role != new.certificate_role
         || resources(old) != resources(new)

@@ -300,23 +300,26 @@ fn a_leaving_task_loses_its_requests_but_neither_its_connections_nor_its_slot() 
     let mut hub = Hub::new(world.store.clone());
     hub.attach(NodeId::from_bits(1));
 
-    for is_leaving in [true, false, true] {
+    for is_out_of_service in [true, false, true] {
         world.report_change(&world.running(web)[0], |status| {
             status.listens = true;
-            status.is_leaving = is_leaving;
+            status.is_out_of_service = is_out_of_service;
         });
         world.settle();
         let set = hub.advance(&world.store).remove(0).1.decoded();
         let [AssignmentItem::Endpoint(endpoint)] = &set.put[..] else {
             panic!("{set:?}");
         };
-        assert_eq!((endpoint.serving, endpoint.lost), (!is_leaving, false));
+        assert_eq!(
+            (endpoint.serving, endpoint.lost),
+            (!is_out_of_service, false)
+        );
         assert_eq!(world.show(web), before);
     }
 
     let task = world.running(web).remove(0);
     world.report_change(&task, |status| status.state = TaskState::Failed);
-    assert!(!world.store.task(task.id).unwrap().status.is_leaving);
+    assert!(!world.store.task(task.id).unwrap().status.is_out_of_service);
 }
 
 /// Returns a service of one replica whose new task has just begun its monitoring period.
@@ -334,11 +337,11 @@ fn updating(failure_action: FailureAction, order: UpdateOrder) -> (World, Servic
     (world, web)
 }
 
-fn report_new(world: &mut World, id: ServiceId, restarts: u32, is_leaving: bool) {
+fn report_new(world: &mut World, id: ServiceId, restarts: u32, is_out_of_service: bool) {
     let new = world.running(id).into_iter().find(|task| task.by_update);
     world.report_change(&new.unwrap(), |status| {
         status.restarts = restarts;
-        status.is_leaving = is_leaving;
+        status.is_out_of_service = is_out_of_service;
     });
 }
 
@@ -407,8 +410,8 @@ fn a_request_after_an_outage_proves_no_spec_by_the_clock() {
 #[test]
 fn an_update_waits_for_a_leaving_task_and_counts_no_failure() {
     let (mut world, web) = updating(FailureAction::Rollback, UpdateOrder::StopFirst);
-    for (is_leaving, expected) in [(true, "updating"), (false, "completed")] {
-        report_new(&mut world, web, 0, is_leaving);
+    for (is_out_of_service, expected) in [(true, "updating"), (false, "completed")] {
+        report_new(&mut world, web, 0, is_out_of_service);
         world.settle();
         world.pass(60);
         world.settle();

@@ -6,6 +6,7 @@ mod drain;
 mod history;
 mod proven;
 mod rebalance;
+mod separation;
 mod start_first;
 mod verdicts;
 

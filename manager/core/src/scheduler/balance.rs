@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Node, Service, Task};
 use shoal_proto::time::Timestamp;
 
-use super::node::{Cluster, Needs};
+use super::node::{Candidate, Cluster, Needs};
 use super::{needs_of, spread_value};
 use crate::cluster::privileges;
 use crate::slot::{Freshness, Source};
@@ -30,26 +30,17 @@ pub(crate) fn balance<'a>(
     let mut freshness = Freshness::new(service);
     let mut groups: BTreeMap<u64, Vec<&Arc<Task>>> = BTreeMap::new();
     for task in movable {
-        let version = match Source::like(store, &mut freshness, task) {
-            Source::Task(_) => task.spec_version,
-            _ => service.spec_version,
-        };
+        let version = version_of_successor(store, service, &mut freshness, task);
         groups.entry(version).or_default().push(*task);
     }
 
     let mut cluster = Cluster::observe(store);
     for (version, tasks) in groups {
-        let mut successor = Task::clone(tasks[0]);
-        if version == service.spec_version {
-            successor.spec = Arc::clone(&service.spec.task);
-            successor.ports.clone_from(&service.endpoint.ports);
-        }
-        // The scheduler would refuse the new task, and the same move would be chosen again.
-        if privileges::check_task(&successor.spec, store).is_err() {
+        let Some(needs) = needs_of_successor(store, service, tasks[0], version) else {
             continue;
-        }
+        };
         cluster.enter_group(store, service.id, version, now);
-        let mut balancer = Balancer::new(&mut cluster, needs_of(store, &successor), &tasks);
+        let mut balancer = Balancer::new(&mut cluster, needs, &tasks);
         let spread = &service.spec.task.placement.spread;
         let batch = Vec::from_iter((0..count).map_while(|_| balancer.next_move(spread)));
         if !batch.is_empty() {
@@ -57,6 +48,79 @@ pub(crate) fn balance<'a>(
         }
     }
     Vec::new()
+}
+
+/// The answer to the search for another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Vacancy {
+    On(NodeId),
+    /// No node fits, but those without the image may try again at this time.
+    NotBefore(Timestamp),
+    None,
+}
+
+/// Returns the best of `nodes` for the successor of a task whose node has all tasks of the service.
+pub(crate) fn vacancy<'a>(
+    store: &Store,
+    service: &Arc<Service>,
+    task: &Task,
+    nodes: impl Iterator<Item = &'a Arc<Node>>,
+    now: Timestamp,
+) -> Vacancy {
+    let version = version_of_successor(store, service, &mut Freshness::new(service), task);
+    let needs = needs_of_successor(store, service, task, version);
+    let Some((needs, source)) = needs.zip(store.node_of(task)) else {
+        return Vacancy::None;
+    };
+
+    // Most such services are pinned to their node, and the constraints cost less than the view of a node.
+    let constraints = needs.constraints.as_deref().unwrap_or_default();
+    let others = nodes
+        .filter(|node| node.id != source.id && constraints.iter().all(|one| one.matches(node)));
+    let mut cluster = Cluster::of(store, others);
+    cluster.enter_group(store, service.id, version, now);
+
+    let order = |one: &&Candidate| {
+        let spread = service.spec.task.placement.spread.iter();
+        let shared =
+            spread.map(|label| spread_value(label, &one.node) == spread_value(label, source));
+        (one.has_failures(), Vec::from_iter(shared), one.rank())
+    };
+    let fits = |one: &&Candidate| one.suits(&needs) && one.has_room(&needs);
+    match cluster.nodes.iter().filter(fits).min_by_key(order) {
+        Some(best) => Vacancy::On(best.node.id),
+        None => cluster
+            .image_retry
+            .map_or(Vacancy::None, Vacancy::NotBefore),
+    }
+}
+
+fn version_of_successor(
+    store: &Store,
+    service: &Service,
+    freshness: &mut Freshness,
+    task: &Task,
+) -> u64 {
+    match Source::like(store, freshness, task) {
+        Source::Task(_) => task.spec_version,
+        _ => service.spec_version,
+    }
+}
+
+/// Returns `None` if the scheduler would refuse the new task, so that the same move would be chosen again.
+fn needs_of_successor(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    version: u64,
+) -> Option<Needs> {
+    let mut successor = task.clone();
+    if version == service.spec_version {
+        successor.spec = Arc::clone(&service.spec.task);
+        successor.ports.clone_from(&service.endpoint.ports);
+    }
+    privileges::check_task(&successor.spec, store).ok()?;
+    Some(needs_of(store, &successor))
 }
 
 /// Nodes are named by their index in the cluster.

@@ -215,7 +215,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn observe(store: &Store) -> Self {
-        let nodes: Vec<Candidate> = store.nodes().map(|node| candidate(store, node)).collect();
+        Self::of(store, store.nodes())
+    }
+
+    /// Observes only these nodes.
+    pub(super) fn of<'a>(store: &Store, nodes: impl Iterator<Item = &'a Arc<Node>>) -> Self {
+        let nodes: Vec<Candidate> = nodes.map(|node| candidate(store, node)).collect();
         let index = nodes
             .iter()
             .enumerate()

@@ -465,7 +465,7 @@ impl Store {
             after.status = status.clone();
             // The status in a plan, or in the same batch of reports, may be older than the stored one.
             after.status.restarts = status.restarts.max(before.status.restarts);
-            after.status.is_leaving &= !status.state.is_terminal();
+            after.status.is_out_of_service &= !status.state.is_terminal();
         }
         after.desired_state = desired;
         after.is_on_standby = is_on_standby;

@@ -1,7 +1,8 @@
-//! Records when a node begins to take tasks, and when its drain begins.
+//! Records when a node begins to take tasks, since when it is steady, and when its drain begins.
 
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
-use shoal_proto::rollout::Drain;
+use shoal_proto::rollout::{Drain, Steady};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
 
@@ -11,7 +12,38 @@ fn takes_tasks(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
+fn has_disk_pressure(node: &Node) -> bool {
+    let description = node.description.as_ref();
+    description.is_some_and(|known| known.has_disk_pressure)
+}
+
 impl Store {
+    /// Returns whether a task moves by default if all replicas of its service share a node. An upgrade starts no
+    /// moves, so this holds only in clusters that were founded with the rule.
+    pub(crate) fn separates_replicas(&self) -> bool {
+        let cluster = self.cluster();
+        self.allows(Feature::Alone)
+            && cluster.is_some_and(|cluster| Feature::Alone.is_in(cluster.first_level))
+    }
+
+    fn steady(&self, now: Timestamp, before: Option<&Node>, after: &Node) -> Option<Steady> {
+        let is_in_touch = !after.status.silent && !after.status.restarting;
+        if !self.separates_replicas() || !takes_tasks(after) || !is_in_touch {
+            return None;
+        }
+
+        let goes_on = |old: &&Node| {
+            old.spec.labels == after.spec.labels
+                && (!has_disk_pressure(old) || has_disk_pressure(after))
+        };
+        let begun = Steady {
+            since: now,
+            version: self.version,
+        };
+        let earlier = before.filter(goes_on).and_then(|old| old.steady);
+        Some(earlier.unwrap_or(begun))
+    }
+
     pub(super) fn track_availability(
         &self,
         now: Timestamp,
@@ -24,6 +56,7 @@ impl Store {
         {
             after.offered_in = Some(self.version);
         }
+        after.steady = self.steady(now, before, after);
 
         // An operator drains a silent node because it is lost, so its tasks get no time.
         let gets_time = after.status.is_responsive()

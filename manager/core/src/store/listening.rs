@@ -21,7 +21,7 @@ pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
             status.has_shared_volumes,
             status.shared_mounts,
             status.restarts,
-            status.is_leaving,
+            status.is_out_of_service,
         )
     };
     new.listens

@@ -37,17 +37,16 @@ impl Overlaps {
         running: &[(NodeId, Arc<Task>)],
     ) -> Result<(), Violation> {
         let mut counts: BTreeMap<Slot, u32> = BTreeMap::new();
+        let mut surges: BTreeMap<Slot, u32> = BTreeMap::new();
         for (node, task) in running {
             let node = Some(*node).filter(|_| task.slot == 0);
-            *counts
-                .entry((task.service_id, task.slot, node))
-                .or_default() += 1;
+            let slot = (task.service_id, task.slot, node);
+            *counts.entry(slot).or_default() += 1;
+            let surge = surges.entry(slot).or_default();
+            *surge = slots::surge_with(store, task).max(*surge);
         }
 
-        counts.retain(|(service, ..), count| {
-            let surge = store.service(*service).map_or(1, |one| slots::surge(one));
-            *count > surge
-        });
+        counts.retain(|slot, count| *count > surges[slot]);
         self.0.retain(|slot, _| counts.contains_key(slot));
         for (slot, count) in counts {
             let since = *self.0.entry(slot).or_insert(now);

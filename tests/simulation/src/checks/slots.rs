@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::Service;
+use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
 
@@ -15,10 +15,11 @@ use crate::checks::Violation;
 struct Slot {
     all: u32,
     started: u32,
+    surge: u32,
 }
 
 /// Number of tasks in one slot that may run at the same time.
-pub(super) fn surge(service: &Service) -> u32 {
+fn surge(service: &Service) -> u32 {
     let previous = service.previous_spec.as_deref();
     let specs = [Some(&service.spec), previous];
     let configs = specs
@@ -29,6 +30,17 @@ pub(super) fn surge(service: &Service) -> u32 {
         .flatten()
         .any(|config| config.order == UpdateOrder::StartFirst);
     if starts_first { 2 } else { 1 }
+}
+
+/// Returns the number of tasks that may run in the slot of `task`, as far as this task decides it. The task that
+/// separates replicas starts first in every service.
+pub(super) fn surge_with(store: &Store, task: &Task) -> u32 {
+    let separates = task.by_move.as_ref().is_some_and(|purpose| {
+        let old = store.task(purpose.from);
+        purpose.separates && old.is_some_and(|old| !old.status.state.is_terminal())
+    });
+    let of_service = store.service(task.service_id).map_or(1, |one| surge(one));
+    if separates { 2 } else { of_service }
 }
 
 /// Checks that at most one task of each slot shall run, or two during an update that starts the new task
@@ -42,6 +54,7 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
         let node = task.slot().node();
         let slot = slots.entry((task.service_id, task.slot, node)).or_default();
         slot.all += 1;
+        slot.surge = slot.surge.max(surge_with(store, task));
         slot.started += u32::from(task.desired_state == TaskState::Running);
     }
 
@@ -49,7 +62,7 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
         let Some(service) = store.service(id) else {
             continue;
         };
-        let most = surge(service);
+        let most = slot.surge;
         if slot.all > 2 || slot.started > most {
             return Err(Violation::new(
                 "slots",

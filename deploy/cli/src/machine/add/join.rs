@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::machine::daemon::{Membership, eventually};
 use crate::machine::selection::TOKENS;
 use crate::node;
+use crate::swarm::reconnect;
 use crate::swarm::site::Site;
 
 const TOKEN_LIFE_NS: i64 = 10 * 60 * 1_000_000_000;
@@ -178,7 +179,16 @@ impl<'a> Joiner<'a> {
             self.join(machine, role, labels.clone()).await?;
         }
 
-        let id = Membership::of(&machine.shell.client(None)).await?.node_id;
+        let membership = Membership::of(&machine.shell.client(None)).await?;
+        // A worker may not have noticed yet that its manager has left. A manager knows the others from its store.
+        let may_be_lost = !membership.control_available || !membership.error.is_empty();
+        let mut failure = "the node is not ready";
+        if action == Action::Keep && may_be_lost && !self.reconnect(machine).await? {
+            failure =
+                "the node, whose release is too old to learn a manager's new address, is not ready";
+        }
+
+        let id = membership.node_id;
         let is_in = async || {
             let node = self.cluster.node(&id).await?;
             ensure!(is_ready(&node), "its state is {}", node.status.state);
@@ -188,7 +198,7 @@ impl<'a> Joiner<'a> {
             );
             Ok(Node::clone(&node))
         };
-        let node = eventually(READY_LIMIT, "the node is not ready", is_in).await?;
+        let node = eventually(READY_LIMIT, failure, is_in).await?;
         let nodes = self.cluster.nodes().await?;
         let label = |spec: &mut NodeSpec| {
             add::inherit_labels(&mut spec.labels, name_of(&node), action, &nodes);
@@ -198,15 +208,30 @@ impl<'a> Joiner<'a> {
         Ok(node)
     }
 
+    async fn manager_addrs(&self) -> anyhow::Result<Vec<String>> {
+        let managers = self.cluster.nodes().await?.into_iter().filter(is_reachable);
+        let addrs = managers.filter_map(|node| Some(node.manager_status?.addr));
+        Ok(addrs.collect())
+    }
+
+    /// Tells a member the present addresses of the managers. Returns whether its release supports that.
+    async fn reconnect(&self, machine: &Candidate<'_>) -> anyhow::Result<bool> {
+        machine.row.say("connecting");
+        let managers = self.manager_addrs().await?;
+        match reconnect::request(&machine.shell.client(None), managers).await {
+            Ok(()) => Ok(true),
+            Err(error) if status_of(&error) == Some(404) => Ok(false),
+            Err(error) => Err(error.context("cannot reconnect")),
+        }
+    }
+
     async fn join(
         &self,
         machine: &Candidate<'_>,
         role: Role,
         labels: Labels,
     ) -> anyhow::Result<()> {
-        let managers = self.cluster.nodes().await?.into_iter().filter(is_reachable);
-        let remote_addrs =
-            Vec::from_iter(managers.filter_map(|node| Some(node.manager_status?.addr)));
+        let remote_addrs = self.manager_addrs().await?;
         check_reach(machine, &remote_addrs).await?;
 
         let spec = TokenSpec {

@@ -70,6 +70,7 @@ impl Mover<'_, '_> {
                     purpose: Move {
                         from: old.id,
                         reason: MoveReason::Drain,
+                        separates: false,
                     },
                     source: Source::like(self.store, &mut Freshness::new(service), old),
                     crash_streak: 0,

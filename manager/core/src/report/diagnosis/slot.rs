@@ -73,7 +73,7 @@ fn of_end(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
 }
 
 fn of_predecessor(case: Case<'_>, former: &Arc<Task>, current: &Task) -> Option<Finding> {
-    if !current.status.can_serve() && !current.status.is_leaving {
+    if !current.status.can_serve() && !current.status.is_out_of_service {
         return of_end(case, former);
     }
     if !has_ended_by_itself(former) || case.now.since(former.ended_at) > RECENT {
@@ -100,7 +100,7 @@ fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     } else if node.is_none_or(|node| !node.status.is_responsive()) {
         Finding::problem(Kind::NodeDown, "the task's node does not answer")
             .advise("check the node's daemon, and its path to the managers")
-    } else if status.is_leaving {
+    } else if status.is_out_of_service {
         Finding::note(
             Kind::NodeDown,
             "the task gets no requests, because its node is shutting down",

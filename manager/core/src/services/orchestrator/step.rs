@@ -224,7 +224,7 @@ impl Rules<'_> {
         let has_others = slot.runnable().count() > 1 && self.blocked(slot).is_none();
         let is_taken_over = slot.new.iter().any(|task| {
             task.status.state == TaskState::Running
-                && !task.status.is_leaving
+                && !task.status.is_out_of_service
                 && !is_out(self.store, task, self.now)
         });
         let reserve = || {

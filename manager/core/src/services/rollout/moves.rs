@@ -49,6 +49,7 @@ pub(super) fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, old: &Task, r
     let purpose = Move {
         from: old.id,
         reason,
+        separates: reason != MoveReason::Drain && service.is_separating(),
     };
     // The scheduler avoids a node by the number of crashes in a row.
     let attempts = slot
@@ -60,8 +61,8 @@ pub(super) fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, old: &Task, r
         crash_streak: attempts.map(|task| crash_streak(task)).max().unwrap_or(0),
     };
     let desired = match move_order(service) {
-        UpdateOrder::StopFirst => TaskState::Ready,
-        UpdateOrder::StartFirst => TaskState::Running,
+        UpdateOrder::StopFirst if !purpose.separates => TaskState::Ready,
+        UpdateOrder::StopFirst | UpdateOrder::StartFirst => TaskState::Running,
     };
     fill(draft, service, key, &slot, desired, origin);
 }

@@ -4,6 +4,11 @@
 //! A rebalancing stores no list of moves. Whenever the service is at rest, it asks the scheduler for the next batch,
 //! and it ends when there is none. It also ends at the first task that fails on its new node, because a better
 //! spread is not worth further tasks.
+//!
+//! The label `shoal.rebalance` decides which rebalancings start by themselves: all with `auto`, none with `manual`,
+//! and only a [`separation`] without the label.
+
+pub(crate) mod separation;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -101,6 +106,10 @@ pub(super) fn advance(
         draft.wake(Due::Service(service.id), rest);
         return;
     }
+    if let Some(running) = running(draft, service.id).filter(|one| one.separation.is_some()) {
+        return separation::advance(draft, service, running);
+    }
+
     // A service that already lacks tasks must not lose more for a better spread.
     let is_down = |state: &&SlotState<'_>| !state.slot.is_serving() && state.slot.current.is_some();
     let lacking = match move_order(service) {
@@ -208,6 +217,7 @@ fn end(draft: &mut Draft<'_>, id: ServiceId, error: String) {
     if let Some(mut rebalance) = running(draft, id) {
         rebalance.is_running = false;
         rebalance.error = error;
+        separation::conclude(draft, &mut rebalance);
         store(draft, id, rebalance);
     }
 }

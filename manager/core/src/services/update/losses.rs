@@ -118,7 +118,7 @@ pub(super) fn watched_since(
 ) -> Option<Timestamp> {
     let node = store.node_of(task);
     match node.filter(|_| task.is_serving() && store.allows(Feature::Interruptions)) {
-        Some(node) if node.status.silent || task.status.is_leaving => None,
+        Some(node) if node.status.silent || task.status.is_out_of_service => None,
         Some(_) if reported_at(store, task, now, contact).is_some() => None,
         Some(node) if node.status.since <= now => Some(task.running_since.max(node.status.since)),
         _ => Some(task.running_since),

@@ -110,6 +110,7 @@ fn node() -> Object {
         ..Drain::default()
     });
     node.offered_in = Some(1);
+    node.steady = Some(Default::default());
     node.tunnel = Some(TunnelEnd {
         key: [1; 32],
         address: [100, 64, 0, 1].into(),
@@ -157,7 +158,10 @@ fn service() -> Object {
     service.stops_after = vec![Default::default()];
     service.proven = Some(Arc::default());
     service.history = vec![Arc::default()];
-    service.rebalance = Some(Rebalance::default());
+    service.rebalance = Some(Rebalance {
+        separation: Some(Default::default()),
+        ..Rebalance::default()
+    });
     service.previous_spec = Some(Arc::new(service.spec.clone()));
     service.image_since = Timestamp(2);
     service.previous_image_since = Timestamp(1);
@@ -198,7 +202,7 @@ fn task() -> Object {
     task.status.is_interrupted = true;
     task.status.is_imported = true;
     task.status.restarts = 1;
-    task.status.is_leaving = true;
+    task.status.is_out_of_service = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;
@@ -211,6 +215,7 @@ fn task() -> Object {
     task.by_move = Some(Box::new(Move {
         from: task.id,
         reason: MoveReason::Drain,
+        separates: true,
     }));
     task.into()
 }

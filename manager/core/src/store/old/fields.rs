@@ -13,7 +13,7 @@ use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
     Volume,
 };
-use shoal_proto::rollout::Drain;
+use shoal_proto::rollout::{Drain, Rebalance};
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::Stack;
 use shoal_proto::time::Timestamp;
@@ -50,7 +50,10 @@ impl Restrict for Change {
                 patch.description.restrict(level);
                 patch.status.restrict(level);
             }
-            Self::Service { patch, .. } => patch.update_status.restrict(level),
+            Self::Service { patch, .. } => {
+                patch.update_status.restrict(level);
+                patch.rebalance.restrict(level);
+            }
             Self::NewTask(task) => task.status.restrict(level),
             Self::Task { patch, .. } => patch.status.restrict(level),
             Self::Stack { patch, .. } => patch
@@ -140,6 +143,9 @@ impl Restrict for Node {
         if !Feature::Rollouts.is_in(level) {
             self.drain = None;
             self.offered_in = None;
+        }
+        if !Feature::Alone.is_in(level) {
+            self.steady = None;
         }
     }
 }
@@ -239,6 +245,15 @@ impl Restrict for Service {
             self.history.clear();
             self.rebalance = None;
         }
+        self.rebalance.restrict(level);
+    }
+}
+
+impl Restrict for Rebalance {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Alone.is_in(level) {
+            self.separation = None;
+        }
     }
 }
 
@@ -322,6 +337,9 @@ impl Restrict for Task {
         if !Feature::Rollouts.is_in(level) {
             self.by_move = None;
         }
+        if let Some(purpose) = &mut self.by_move {
+            purpose.separates &= Feature::Alone.is_in(level);
+        }
     }
 }
 
@@ -344,7 +362,7 @@ impl Restrict for TaskStatus {
         }
         if !Feature::Alone.is_in(level) {
             self.restarts = 0;
-            self.is_leaving = false;
+            self.is_out_of_service = false;
         }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
