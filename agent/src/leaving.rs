@@ -16,9 +16,16 @@ use crate::assignments::Assignments;
 const REPORT_LIMIT: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns the tasks whose requests can go to another task, or wait in a proxy. The others stay in service until they
-/// stop: an open request may still need its database.
-fn replaceable(assignments: &Assignments) -> Vec<Arc<Task>> {
+/// The order in which tasks leave. All others stay in service until they stop: an open request may need its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wave {
+    /// The tasks whose service also runs on another node.
+    Spare,
+    /// The last tasks of routed services. New requests wait in the proxies for their replacements, but not for long.
+    Last,
+}
+
+fn tasks_of(wave: Wave, assignments: &Assignments) -> Vec<Arc<Task>> {
     let view = assignments.network_view();
     let is_own = |owner| matches!(owner, EndpointOwner::Task(id) if assignments.task(id).is_some());
     let endpoints = view
@@ -26,20 +33,25 @@ fn replaceable(assignments: &Assignments) -> Vec<Arc<Task>> {
         .values()
         .flat_map(|one| one.endpoints.values());
     let elsewhere = endpoints.filter(|endpoint| endpoint.serving && !is_own(endpoint.owner));
-    let mut services = BTreeSet::from_iter(elsewhere.filter_map(|endpoint| endpoint.service));
-    services.extend(view.routes.keys());
+    let spread = BTreeSet::from_iter(elsewhere.filter_map(|endpoint| endpoint.service));
+    let wave_of = |service| match spread.contains(service) {
+        true => Some(Wave::Spare),
+        false => view.routes.contains_key(service).then_some(Wave::Last),
+    };
 
     let tasks = assignments.tasks();
-    let tasks = tasks.filter(|task| task.is_alive() && services.contains(&task.service_id));
+    let tasks = tasks.filter(|task| task.is_alive() && wave_of(&task.service_id) == Some(wave));
     tasks.cloned().collect()
 }
 
 impl AgentHandle {
     /// Begins to take tasks out of routes, DNS and load balancers, and returns them. Their containers keep running.
-    pub fn leave_service(&self) -> Vec<Arc<Task>> {
-        let tasks = replaceable(&self.local.assignments.lock());
-        let ids = tasks.iter().map(|task| task.id).collect();
-        self.local.leaving.send_replace(ids);
+    pub fn leave_service(&self, wave: Wave) -> Vec<Arc<Task>> {
+        let tasks = tasks_of(wave, &self.local.assignments.lock());
+        let ids = tasks.iter().map(|task| task.id);
+        self.local
+            .leaving
+            .send_modify(|leaving| leaving.extend(ids));
         tasks
     }
 

@@ -38,4 +38,5 @@ mod worker;
 
 pub use agent::{Agent, AgentHandle, AgentOptions, SessionInfo};
 pub use images::ImageSender;
+pub use leaving::Wave;
 pub use roots::RootFollower;

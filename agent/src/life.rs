@@ -159,6 +159,12 @@ impl Life {
         matches!(self.revival, Some(Revival::Held(_) | Revival::Due(_)))
     }
 
+    /// Returns whether the held end is a success.
+    pub fn has_completed(&self) -> bool {
+        let held = [Revival::Held, Revival::Due].map(|step| Some(step(TaskState::Complete)));
+        held.contains(&self.revival)
+    }
+
     /// Returns whether the task is being restarted in place, and is not ready yet.
     pub fn is_reviving(&self) -> bool {
         self.revival.is_some()

@@ -20,20 +20,20 @@ pub(crate) struct RestartDelay {
 }
 
 impl RestartDelay {
-    /// A task that is `booting` has already waited for its managers.
-    pub(crate) fn new(task: &Task, is_booting: bool) -> Self {
+    pub(crate) fn new(task: &Task) -> Self {
         let chosen = task.spec.restart.as_ref().map(|policy| policy.delay);
         let first = chosen.unwrap_or_default().clamp(SHORTEST, LONGEST_CHOSEN);
         Self {
             first,
-            next: if is_booting { Duration::ZERO } else { first },
+            next: first,
             end: Instant::now(),
         }
     }
 
-    /// Begins a pause, and returns its length.
-    pub(crate) fn begin(&mut self) -> Duration {
+    /// Begins a pause, and returns its length. After a boot, the task has already waited for its managers.
+    pub(crate) fn begin(&mut self, is_boot: bool) -> Duration {
         let pause = match self.end.elapsed() >= LONGEST {
+            _ if is_boot => Duration::ZERO,
             true => self.first,
             false => self.next,
         };
@@ -55,10 +55,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pause_doubles_until_a_run_has_lasted() {
-        let mut delay = RestartDelay::new(&Task::default(), true);
+        let mut delay = RestartDelay::new(&Task::default());
         let mut pauses = Vec::new();
         for run_s in [1, 1, 1, 1, 1, 1, 60, 1] {
-            let pause = delay.begin();
+            let pause = delay.begin(pauses.is_empty());
             pauses.push(pause.as_secs());
             advance(pause + Duration::from_secs(run_s)).await;
         }

@@ -103,7 +103,7 @@ pub(crate) struct Actor<C> {
     /// Whether the status has to be reported once the container is observed, even if the state stays.
     is_outdated: bool,
     /// `None` until the task has run.
-    shares_data: Option<bool>,
+    run: Option<Run>,
     /// The last entry in the roster, and whether the task was out of service then.
     published: Option<(Standing, bool)>,
     shared: Shared,
@@ -123,11 +123,11 @@ impl<C: Controller> Actor<C> {
         Self {
             life,
             listening: Listening::new(task.awaits_port, shared.session.clone()),
-            delay: RestartDelay::new(&task, stored.is_some()),
+            delay: RestartDelay::new(&task),
             wanted,
             is_leaving: false,
             is_outdated: stored.is_some() || task.status.is_out_of_service,
-            shares_data: stored.map(|run| run.shares_data),
+            run: stored,
             published: None,
             controller,
             task,
@@ -210,7 +210,10 @@ impl<C: Controller> Actor<C> {
     fn follow_session(&mut self) {
         let info = self.shared.session.borrow();
         let is_alone = !info.connected && info.autonomy.is_some_and(|autonomy| autonomy.restarts);
-        self.life.restart = match is_alone {
+        // The cluster may have started a replacement that writes to the same files.
+        let is_rival =
+            self.task.spec.container.writes_data() && self.run.is_some_and(|run| run.shares_data);
+        self.life.restart = match is_alone && !is_rival {
             true => self.wanted.restart,
             false => RestartCondition::None,
         };
@@ -222,7 +225,11 @@ impl<C: Controller> Actor<C> {
         let is_news = self.life.finish(operation, outcome);
         let life = &self.life;
         if life.next() == Operation::Hold {
-            let delay = self.delay.begin();
+            if let Some(run) = self.run.as_mut().filter(|_| life.restarts == 0) {
+                run.first_run = self.shared.clock.now().since(run.since);
+            }
+            let is_boot = operation == Operation::Observe && life.is_interrupted;
+            let delay = self.delay.begin(is_boot);
             let task = self.task.name();
             tracing::warn!(
                 task,
@@ -241,8 +248,17 @@ impl<C: Controller> Actor<C> {
 
         let is_news = std::mem::take(&mut self.is_outdated) || is_news;
         self.publish(is_news).await;
-        if self.life.has_run && self.shares_data.is_none() {
-            self.shares_data = Some(self.controller.shares_data().await);
+        if self.life.has_run && self.run.is_none() {
+            let known = &self.task.status;
+            self.run = Some(Run {
+                since: match known.state {
+                    TaskState::Running => known.timestamp,
+                    _ => self.shared.clock.now(),
+                },
+                first_run: known.first_run,
+                listens: false,
+                shares_data: self.controller.shares_data().await,
+            });
         }
         is_news
     }
@@ -357,10 +373,11 @@ impl<C: Controller> Actor<C> {
         };
         let may_restart = life.state == TaskState::Running
             && life.desired <= TaskState::Running
+            && !life.has_completed()
             && self.wanted.restart != RestartCondition::None;
-        let run = self.shares_data.map(|shares_data| Run {
+        let run = self.run.map(|run| Run {
             listens: self.listening.is_expected(),
-            shares_data,
+            ..run
         });
         Standing {
             state,
@@ -401,7 +418,8 @@ impl<C: Controller> Actor<C> {
             }
         }
         // A starting task does not wait for the disk.
-        if self.life.state.is_terminal() || self.life.desired > TaskState::Running {
+        let life = &self.life;
+        if life.state.is_terminal() || life.has_completed() || life.desired > TaskState::Running {
             local.unmark(id).await;
         }
         self.published = Some((standing, is_out));
@@ -433,6 +451,10 @@ impl<C: Controller> Actor<C> {
             has_shared_volumes: self.controller.has_shared_volumes(),
             shared_mounts: self.controller.shared_mounts(),
             restarts: life.restarts,
+            first_run: self
+                .run
+                .filter(|_| life.restarts > 0)
+                .map_or(Duration::ZERO, |run| run.first_run),
             is_out_of_service: self.is_out_of_service(),
             ..TaskStatus::default()
         };

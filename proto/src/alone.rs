@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::level::Feature;
-use crate::object::{Cluster, Task};
+use crate::object::{Cluster, Task, TaskStatus};
 use crate::spec::{NodeRole, RestartCondition};
 
 /// The reason why a node that boots alone must not start a task.
@@ -91,6 +91,16 @@ impl Task {
             Some(policy) if policy.max_attempts > 0 => RestartCondition::None,
             Some(policy) => policy.condition,
             None => RestartCondition::Any,
+        }
+    }
+}
+
+impl TaskStatus {
+    /// Takes over the restarts of an earlier status, which a node may have forgotten.
+    pub fn keep_restarts(&mut self, earlier: &Self) {
+        if earlier.restarts > 0 {
+            self.restarts = self.restarts.max(earlier.restarts);
+            self.first_run = earlier.first_run;
         }
     }
 }

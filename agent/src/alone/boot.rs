@@ -49,6 +49,8 @@ struct Facts {
     /// `None` unless the task has a marker, too.
     run: Option<Run>,
     is_running: bool,
+    /// Whether the program has exited by itself, with success.
+    has_completed: bool,
     shares_data: bool,
     lacks_payloads: bool,
     /// A volume of the task that is not open on this node's own disk.
@@ -62,6 +64,7 @@ fn obstacle(task: &Task, facts: &Facts) -> Option<String> {
         _ if task.restart_in_place() == RestartCondition::None => {
             "its restart policy has the condition none, or a limit of attempts"
         }
+        _ if facts.has_completed => "it has completed",
         (_, None) => "it was not running, or was told to stop",
         (_, Some(run)) if run.shares_data || facts.shares_data => {
             "other nodes may be using its storage"
@@ -161,9 +164,11 @@ async fn examine<E: Executor>(stored: &Stored, executor: &E) -> BTreeMap<TaskId,
         let mut controller = executor.controller(Arc::clone(task), payloads);
         async move {
             let mut names = controller.volume_names().into_iter();
+            let observed = controller.observe().await;
             let facts = Facts {
+                has_completed: matches!(&observed, Ok(Observed::Exited(exit)) if exit.is_success()),
                 run: stored.runs.get(&task.id).copied(),
-                is_running: matches!(controller.observe().await, Ok(Observed::Running(_))),
+                is_running: matches!(observed, Ok(Observed::Running(_))),
                 shares_data: controller.shares_data().await,
                 lacks_payloads,
                 foreign_volume: names.find(|name| !open.contains(name)),
@@ -240,7 +245,7 @@ mod tests {
         assert_eq!(obstacle(&Task::default(), &sound), None);
 
         type Change = fn(&mut Task, &mut Facts);
-        let guards: [(Change, &str); 8] = [
+        let guards: [(Change, &str); 9] = [
             (|task, _| task.restraint = Some(Restraint::Job), "a job"),
             (
                 |task, _| task.restraint = Some(Restraint::Volume),
@@ -255,6 +260,7 @@ mod tests {
                 },
                 "limit of attempts",
             ),
+            (|_, facts| facts.has_completed = true, "completed"),
             (|_, facts| facts.run = None, "told to stop"),
             (|_, facts| facts.shares_data = true, "its storage"),
             (

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_kit::blocking;
-use shoal_proto::assignment::{AssignmentItem, AssignmentSet};
+use shoal_proto::assignment::{AssignmentItem, AssignmentSet, EndpointOwner};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
@@ -26,7 +26,7 @@ use crate::agent::{AgentOptions, Local, SessionInfo};
 
 /// Period in which a node shows that it is running.
 const RENEWAL: Duration = Duration::from_mins(10);
-/// Pause after a failed write.
+/// Pause after a failed write, and the longest one after a slow write.
 const RETRY: Duration = Duration::from_secs(10);
 /// A write is followed by a pause of this many times its duration, so a large node lags.
 const PAUSE_FACTOR: u32 = 20;
@@ -197,6 +197,11 @@ fn storable(
             AssignmentItem::Certificate(_) if !has_secrets => return None,
             AssignmentItem::Proxy(record) if !has_secrets => Arc::make_mut(record).hop = None,
             AssignmentItem::Volume(_) => return None,
+            AssignmentItem::Endpoint(endpoint) => {
+                if let EndpointOwner::Task(task) = endpoint.owner {
+                    endpoint.serving &= !standings.get(&task).is_some_and(has_ended);
+                }
+            }
             _ => {}
         }
         Some(item)
@@ -208,9 +213,12 @@ fn storable(
     }
 }
 
+const fn has_ended(standing: &Standing) -> bool {
+    matches!(standing.state, LoneState::Down(_))
+}
+
 fn storable_task(task: &Task, standing: &Standing) -> Option<Arc<Task>> {
-    let has_ended = standing.run.is_none() && matches!(standing.state, LoneState::Down(_));
-    if has_ended || !task.is_alive() {
+    if has_ended(standing) || !task.is_alive() {
         return None;
     }
 
@@ -278,7 +286,7 @@ pub(crate) async fn run(
             _ => Ok(()),
         };
 
-        rests_until = began + began.elapsed() * PAUSE_FACTOR;
+        rests_until = Instant::now() + (began.elapsed() * PAUSE_FACTOR).min(RETRY);
         renewal = began + RENEWAL;
         if let Err(error) = &result {
             if !has_failed {

@@ -1,6 +1,7 @@
 //! The state of each task as its actor knows it. The assignments lack it, because managers send no status back.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::TaskId;
@@ -13,6 +14,10 @@ use super::report::{Basis, LoneState, LoneTask};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Run {
+    /// Time on the node's clock from which the task is known to have run.
+    pub(crate) since: Timestamp,
+    /// See `TaskStatus::first_run`.
+    pub(crate) first_run: Duration,
     pub(crate) listens: bool,
     /// See `Controller::shares_data`. After a boot, a network file system may not be mounted yet.
     pub(crate) shares_data: bool,

@@ -31,6 +31,7 @@ struct Pretended {
     /// Ends all containers that are running.
     crashes: watch::Sender<Option<End>>,
     restarts: Mutex<u32>,
+    shares_data: Mutex<bool>,
     /// Number of removals that fail before one succeeds.
     removal_failures: Mutex<u32>,
     /// Time that the preparation of a container takes.
@@ -96,6 +97,9 @@ impl Controller for PretendedController {
     async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
         *self.engine.restarts.lock() += 1;
         self.start().await
+    }
+    async fn shares_data(&mut self) -> bool {
+        *self.engine.shares_data.lock()
     }
     fn has_health_check(&mut self) -> bool {
         *self.engine.has_health_check.lock()

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_agent::alone::{self, Storage};
-use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo};
+use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo, Wave};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
 use shoal_kit::identity::NodeIdentity;
@@ -313,9 +313,10 @@ impl Member {
     }
 
     pub(crate) async fn leave_service(&self) {
-        self.overlays
-            .await_clients(self.agent.leave_service())
-            .await;
+        for wave in [Wave::Spare, Wave::Last] {
+            let tasks = self.agent.leave_service(wave);
+            self.overlays.await_clients(tasks).await;
+        }
     }
 
     /// Makes the end of the agent count as the loss of the node, not as a restart.

@@ -82,6 +82,9 @@ pub struct TaskStatus {
     /// Number of times that the node has restarted the container after a failure of its own, because it had no manager.
     #[serde(skip_serializing_if = "is_default")]
     pub restarts: u32,
+    /// Time for which the task had run before the first of these failures.
+    #[serde(skip_serializing_if = "is_default")]
+    pub first_run: Duration,
     /// Whether the running task takes no requests: its machine is shutting down, or it is not ready after a restart in place.
     #[serde(skip_serializing_if = "is_default")]
     pub is_out_of_service: bool,

@@ -27,6 +27,11 @@ fn running(lab: &Lab, host: &str) -> anyhow::Result<String> {
     Ok(services.join(" "))
 }
 
+fn container_of(lab: &Lab, service: &str) -> anyhow::Result<String> {
+    let filter = format!("label=com.docker.swarm.service.name={service}");
+    lab.ok("w1", &format!("ps -q --filter {filter}"))
+}
+
 fn await_running(lab: &Lab, host: &str, expected: &str) -> anyhow::Result<()> {
     until(90, &format!("{host} runs {expected}"), || {
         let found = running(lab, host)?;
@@ -82,11 +87,11 @@ fn a_node_restarts_a_crashed_and_an_unhealthy_task_in_place() -> anyhow::Result<
     lab.service("m1", "limited", &limited, &command)?;
     converged(&lab, "m1", "web", "1/1")?;
     converged(&lab, "m1", "limited", "1/1")?;
-    let container = lab.ok("w1", "ps -q --filter name=web")?;
+    let container = container_of(&lab, "web")?;
 
     lab.shoal(&["kill", "-9", "m1"])?.ok()?;
     await_no_session(&lab, "w1")?;
-    let limited = lab.ok("w1", "ps -q --filter name=limited")?;
+    let limited = container_of(&lab, "limited")?;
     lab.ok("w1", &format!("exec {limited} touch /crash"))?;
     let state = format!("inspect -f {{{{.State.Pid}}}}:{{{{.State.Health.Status}}}} {container}");
     for fault in ["/crash", "/sick"] {
@@ -102,7 +107,7 @@ fn a_node_restarts_a_crashed_and_an_unhealthy_task_in_place() -> anyhow::Result<
     }
     ensure!(running(&lab, "w1")? == "web", "the limited task runs");
     let search = run("grep", &["-rlsF", SECRET, &format!("{}/w1", lab.dir())])?;
-    ensure!(search.stdout.is_empty(), "on the disk: {}", search.stdout);
+    ensure!(search.out.is_empty(), "on the disk: {}", search.out);
 
     lab.shoal(&["start", "m1"])?.ok()?;
     await_running(&lab, "w1", "limited web")?;
@@ -112,7 +117,7 @@ fn a_node_restarts_a_crashed_and_an_unhealthy_task_in_place() -> anyhow::Result<
         ensure!(is_single && tasks.contains("in place 2 times"), "{tasks}");
         Ok(())
     })?;
-    ensure!(lab.ok("w1", "ps -q --filter name=web")? == container);
+    ensure!(container_of(&lab, "web")? == container);
     lab.down()
 }
 
@@ -147,14 +152,14 @@ fn a_node_boots_what_is_safe_and_the_first_session_keeps_it() -> anyhow::Result<
     let database = lab.ok("w1", "ps -q")?;
     for view in ["info", "problems", "doctor"] {
         let said = lab.own_cli("w1", view)?;
-        let text = format!("{}{}", said.stdout, said.stderr);
+        let text = format!("{}{}", said.out, said.err);
         ensure!(text.contains("alone"), "{view}: {text}");
         ensure!(view == "info" || text.contains("--store-secrets"), "{text}");
     }
 
     lab.shoal(&["start", "m1"])?.ok()?;
     await_running(&lab, "w1", "db loose off web")?;
-    ensure!(lab.ok("w1", "ps -q --filter name=db")? == database);
+    ensure!(container_of(&lab, "db")? == database);
 
     let file = format!("{}/w1/data/cluster/assignments/set", lab.dir());
     let size = || anyhow::Ok(std::fs::metadata(&file).context(file.clone())?.len());

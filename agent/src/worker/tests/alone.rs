@@ -1,7 +1,7 @@
 //! Tasks that end while the node has no session.
 
 use shoal_proto::alone::Restraint;
-use shoal_proto::spec::{RestartCondition, RestartPolicy};
+use shoal_proto::spec::{Mount, RestartCondition, RestartPolicy};
 use tokio::time::sleep;
 
 use super::*;
@@ -20,6 +20,7 @@ impl Bench {
         let mut item = task(TaskState::Assigned, TaskState::Running);
         if let AssignmentItem::Task(task) = &mut item {
             change(Arc::make_mut(task));
+            *bench.engine.shares_data.lock() = !task.spec.container.mounts.is_empty();
         }
         bench.send(true, vec![item], vec![]);
         bench.reported(ONE, TaskState::Running).await;
@@ -87,7 +88,14 @@ async fn a_session_lets_a_held_end_take_effect_for_good() {
 #[tokio::test(start_paused = true)]
 async fn an_end_is_final_unless_the_restart_policy_would_replace_the_task() {
     let job = |task: &mut Task| task.restraint = Some(Restraint::Job);
+    let shared = |task: &mut Task| {
+        Arc::make_mut(&mut task.spec)
+            .container
+            .mounts
+            .push(Mount::default())
+    };
     let final_ends = [
+        (Bench::cut_off(shared).await, 1),
         (Bench::cut_off(job).await, 1),
         (Bench::cut_off(policy(RestartCondition::None, 0)).await, 1),
         (Bench::cut_off(policy(RestartCondition::Any, 3)).await, 1),
@@ -101,6 +109,17 @@ async fn an_end_is_final_unless_the_restart_policy_would_replace_the_task() {
         assert!(status.state.is_terminal(), "{status:?}");
         assert_eq!(*bench.engine.restarts.lock(), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_completed_task_cannot_boot_until_it_runs_again() {
+    let bench = Bench::cut_off(|_| ()).await;
+    let may_boot = || bench.worker.local.roster.lock().may_restart(ONE);
+    assert!(may_boot());
+    bench.end(exit(0), 2).await;
+    assert!(!may_boot());
+    bench.status_after(5).await;
+    assert!(may_boot());
 }
 
 #[tokio::test(start_paused = true)]

@@ -150,7 +150,7 @@ fn task_status(
         cause if cause == task.status.cause() => task.status.cause_since,
         Some(_) => now,
     };
-    status.restarts = status.restarts.max(task.status.restarts);
+    status.keep_restarts(&task.status);
     status.restrict(store.level());
     if listening::is_only_news(&task.status, &status) {
         status = store.listening_status(task)?;

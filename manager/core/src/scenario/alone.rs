@@ -379,6 +379,21 @@ fn a_restart_in_place_fails_an_update_and_proves_no_spec() {
 }
 
 #[test]
+fn a_restart_long_after_the_monitoring_does_not_count_against_the_spec() {
+    let (mut world, web) = updating(FailureAction::Rollback, UpdateOrder::StopFirst);
+    let new = world.running(web).into_iter().find(|task| task.by_update);
+    world.report_change(&new.unwrap(), |status| {
+        status.restarts = 1;
+        status.first_run = Duration::from_secs(500);
+    });
+    world.pass(600);
+    world.settle();
+    assert_eq!(world.update_state(web), "completed");
+    let revision = revision::current(&world.store, &world.service(web), world.now);
+    assert_ne!(revision.outcome, Outcome::Failed);
+}
+
+#[test]
 fn after_an_outage_an_update_keeps_its_old_task_until_the_node_could_report() {
     let (mut world, web) = updating(FailureAction::Pause, UpdateOrder::StartFirst);
     world.pass(600);

@@ -46,9 +46,10 @@ pub(crate) fn crashed_at(task: &Task) -> Option<Timestamp> {
     }
 }
 
-/// Returns whether a task that an update has created was restarted in place. Such a task does not prove its spec.
-pub(crate) const fn has_failed_in_place(task: &Task) -> bool {
-    task.by_update && task.status.restarts > 0
+/// Returns whether a task that an update has created was restarted in place after an early failure. Such a task does not
+/// prove its spec.
+pub(crate) fn has_failed_in_place(task: &Task, monitor: Duration) -> bool {
+    task.by_update && task.status.restarts > 0 && task.status.first_run <= monitor
 }
 
 pub(super) fn is_steady(task: &Task, now: Timestamp) -> bool {

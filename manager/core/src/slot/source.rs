@@ -97,7 +97,7 @@ pub(crate) fn has_taken_over(store: &Store, service: &Arc<Service>, now: Timesta
         && runnable.peek().is_some()
         && runnable.all(|task| {
             is_steady(task, now)
-                && !has_failed_in_place(task)
+                && !has_failed_in_place(task, monitor)
                 && now.since(task.running_since) > monitor
                 && !freshness.is_dirty(store, task)
         })

@@ -464,7 +464,7 @@ impl Store {
         if let Some(status) = status {
             after.status = status.clone();
             // The status in a plan, or in the same batch of reports, may be older than the stored one.
-            after.status.restarts = status.restarts.max(before.status.restarts);
+            after.status.keep_restarts(&before.status);
             after.status.is_out_of_service &= !status.state.is_terminal();
         }
         after.desired_state = desired;

@@ -7,7 +7,7 @@ use shoal_tests::image;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::{now, pause, time_until};
 
-use crate::figures::{Docker, row, seconds};
+use crate::figures::{Docker, median, row, seconds};
 
 pub(crate) const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
 
@@ -66,6 +66,32 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         theirs[1],
     );
     Ok(())
+}
+
+/// Measures the same with and without stored assignments, in turns on one cluster.
+pub(crate) fn measure_storing() -> anyhow::Result<()> {
+    let lab = Lab::up("bench-storing", 1, 4)?;
+    lab.load_image(&HOSTS)?;
+    refuse_names(&lab, &HOSTS)?;
+    let mut rounds = [Vec::new(), Vec::new()];
+    for stores in [true, false, false, true].repeat(5) {
+        lab.own_cli("m1", &format!("swarm update --boot-alone={stores}"))?
+            .ok()?;
+        rounds[usize::from(stores)].push(deploy_on(&|args| lab.docker("m1", args))?);
+        lab.until_empty(&HOSTS)?;
+    }
+
+    for (index, what) in ["100 replicas", "update of 60 tasks"]
+        .into_iter()
+        .enumerate()
+    {
+        let [without, with] = rounds
+            .each_ref()
+            .map(|times| median(times.iter().map(|time| time[index]).collect()));
+        let ratio = with / without;
+        println!("{what:<44} {with:>9.3} s   unstored {without:>9.3} s   ratio {ratio:.3}");
+    }
+    lab.down()
 }
 
 fn deploy_on(docker: Docker<'_>) -> anyhow::Result<[f64; 2]> {

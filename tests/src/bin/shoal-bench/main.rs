@@ -36,9 +36,10 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 30] = [
+const GROUPS: [Group; 31] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
+    ("storing", deploy::measure_storing),
     ("failover", failover::measure),
     ("idle", idle::measure),
     ("memory", memory::measure),

@@ -103,7 +103,7 @@ fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     } else if status.is_out_of_service {
         Finding::note(
             Kind::NodeDown,
-            "the task gets no requests, because its node is shutting down",
+            "the task gets no requests, because its node is shutting down, or has just restarted it",
         )
     } else if status.cause() == Some(Cause::Unhealthy) {
         return Some(failure::describe(task));

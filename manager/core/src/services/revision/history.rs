@@ -145,7 +145,7 @@ fn judge_job(store: &Store, service: &Service, revision: &mut Revision) {
 pub(super) fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
     let monitor = service.spec.update.clone().unwrap_or_default().monitor;
     let is_proof = |task: &Task| match task.status.state {
-        _ if has_failed_in_place(task) => false,
+        _ if has_failed_in_place(task, monitor) => false,
         TaskState::Running => task.restart.attempts == 0 || now.since(task.running_since) > monitor,
         TaskState::Complete if !should_restart(task, now) => true,
         _ => !task.running_since.is_zero() && task.ended_at.since(task.running_since) > monitor,

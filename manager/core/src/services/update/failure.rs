@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{config, is_of_update, is_running};
+use crate::slot::crashes::has_failed_in_place;
 use crate::slot::finished;
 use crate::slot::restart::should_restart;
 use crate::store::fate::began;
@@ -125,8 +126,7 @@ pub(super) fn counts_as_failed(
     let early = task.running_since == Timestamp::ZERO
         || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
     match task.status.state {
-        // The node had no manager then, so nobody knows how long the task had run.
-        _ if task.status.restarts > 0 => true,
+        _ if has_failed_in_place(task, monitor.saturating_add(stop)) => true,
         // Without a restart, nobody learns whether the new version works.
         _ if task.status.is_interrupted => early && !should_restart(task, now),
         TaskState::Failed | TaskState::Rejected => early,

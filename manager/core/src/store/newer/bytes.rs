@@ -202,6 +202,7 @@ fn task() -> Object {
     task.status.is_interrupted = true;
     task.status.is_imported = true;
     task.status.restarts = 1;
+    task.status.first_run = std::time::Duration::from_secs(1);
     task.status.is_out_of_service = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);

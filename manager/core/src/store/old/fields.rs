@@ -362,6 +362,7 @@ impl Restrict for TaskStatus {
         }
         if !Feature::Alone.is_in(level) {
             self.restarts = 0;
+            self.first_run = std::time::Duration::ZERO;
             self.is_out_of_service = false;
         }
         if !Feature::VolumeAffinity.is_in(level) {
