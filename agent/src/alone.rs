@@ -26,6 +26,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 pub use report::{AloneReport, Basis, LoneState, LoneTask};
 
 /// Name of the folder with the stored assignments, in the folder of the cluster.
@@ -35,6 +37,8 @@ pub const FOLDER: &str = "assignments";
 #[derive(Clone)]
 pub struct Storage {
     pub folder: PathBuf,
+    /// The time at which the node began to start. Its manager may have waited for a leader before the agent starts.
+    pub started: Instant,
     /// Returns the address that the node advertises, and whether the host has its addresses at the moment.
     pub address: Arc<dyn Fn() -> (IpAddr, bool) + Send + Sync>,
 }

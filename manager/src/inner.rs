@@ -269,8 +269,8 @@ impl Inner {
     /// Returns whether a leader would count this manager as reachable.
     pub(crate) fn has_leader(&self) -> bool {
         let silence = self.raft.pace.silence();
-        let contact = self.raft.contact();
-        contact.is_some_and(|at| at.elapsed() < silence)
+        let heard = self.raft.last_heard();
+        heard.is_some_and(|at| at.elapsed() < silence)
     }
 
     /// Returns a client for the leader, if it is another manager.

@@ -60,6 +60,7 @@ impl PeerService {
             body: codec::encode(value).into(),
             delay_ms: self.0.raft.pace.disk_ms(),
             processing_ms: u32::try_from(arrival.elapsed().as_millis()).unwrap_or(u32::MAX),
+            lacks_majority: false,
         })
     }
 
@@ -114,7 +115,10 @@ impl PeerService {
         }
 
         let lease = inner.raft.pace.lease();
-        let follows = inner.raft.contact().is_some_and(|at| at.elapsed() < lease);
+        let follows = inner
+            .raft
+            .last_heard()
+            .is_some_and(|at| at.elapsed() < lease);
         if follows && view.membership.nodes().next().is_some() {
             return Err(Status::permission_denied(format!(
                 "node {node} is not a manager of this cluster any more"
@@ -181,7 +185,7 @@ impl ManagerPeer for PeerService {
             .map_err(|error| Status::unavailable(chain(&error)))?;
         // A message from a leader with an outdated term does not count as contact with the leader.
         if !matches!(&result, AppendEntriesResponse::HigherVote(higher) if *higher != vote) {
-            self.0.raft.heard_of_leader(node);
+            self.0.raft.heard_of_leader(node, message.lacks_majority);
             let leader = vote.leader_id.voted_for;
             self.0.raft.pace.led(leader, &message);
         }
@@ -309,7 +313,7 @@ impl ManagerPeer for PeerService {
             .receive(self.0.options.entropy.next_u64())
             .map_err(|error| disk(&error))?;
         let file = receive(&mut stream, incoming).await?;
-        self.0.raft.heard_of_leader(node);
+        self.0.raft.heard_of_leader(node, false);
         tracing::info!(
             index = meta.last_log_id.map_or(0, |id| id.index),
             "received a snapshot from the leader"

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -139,6 +140,8 @@ pub(crate) struct Peers {
     /// The store, with the names of the nodes and the level of the cluster.
     state: OnceLock<Arc<StateCell>>,
     pub(crate) notices: Arc<Notices>,
+    /// Whether this manager leads without a majority. Its messages tell the followers, which cannot see that.
+    pub(crate) lacks_majority: AtomicBool,
 }
 
 impl Peers {
@@ -152,6 +155,7 @@ impl Peers {
             level,
             state: OnceLock::new(),
             notices: Arc::default(),
+            lacks_majority: AtomicBool::new(false),
         }
     }
 

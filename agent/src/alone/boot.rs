@@ -14,7 +14,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyState, Storage as Medium};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::folder::{self, Stored};
 use super::recorder::in_folder;
@@ -26,6 +26,8 @@ use crate::executor::{Controller, Executor, Observed};
 
 /// Time for which a starting node waits for a manager.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// The start of a manager with a large store may have used up that time.
+const SHORTEST_SEARCH: Duration = Duration::from_secs(5);
 /// After this time, the cluster has given the tasks up, and an old snapshot of the machine would run old code.
 const LONGEST_ABSENCE: Duration = Duration::from_hours(24);
 /// The host may get its address late.
@@ -99,7 +101,8 @@ pub(crate) async fn await_boot<E: Executor>(
     let storage = local.storage.as_ref()?;
     // A manager may renew its own certificate meanwhile.
     let credentials = options.identity.current();
-    sleep(PATIENCE).await;
+    sleep(SHORTEST_SEARCH).await;
+    sleep_until(storage.started + PATIENCE).await;
     drop(session.wait_for(|info| !info.connected).await.ok()?);
     if local.roster.lock().has_assignments() {
         return None;

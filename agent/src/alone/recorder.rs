@@ -188,6 +188,10 @@ fn storable(
         }
     }
 
+    let has_ended = |owner| match owner {
+        EndpointOwner::Task(id) => standings.get(&id).is_some_and(Standing::has_ended),
+        _ => false,
+    };
     let put = items.into_iter().filter_map(|mut item| {
         match &mut item {
             AssignmentItem::Task(task) => *task = storable_task(task, standings.get(&task.id)?)?,
@@ -197,10 +201,9 @@ fn storable(
             AssignmentItem::Certificate(_) if !has_secrets => return None,
             AssignmentItem::Proxy(record) if !has_secrets => Arc::make_mut(record).hop = None,
             AssignmentItem::Volume(_) => return None,
-            AssignmentItem::Endpoint(endpoint) => {
-                if let EndpointOwner::Task(task) = endpoint.owner {
-                    endpoint.serving &= !standings.get(&task).is_some_and(has_ended);
-                }
+            // The managers may not know of the end, and the boot does not look at a task that is left out.
+            AssignmentItem::Endpoint(endpoint) if has_ended(endpoint.owner) => {
+                endpoint.serving = false;
             }
             _ => {}
         }
@@ -213,12 +216,8 @@ fn storable(
     }
 }
 
-const fn has_ended(standing: &Standing) -> bool {
-    matches!(standing.state, LoneState::Down(_))
-}
-
 fn storable_task(task: &Task, standing: &Standing) -> Option<Arc<Task>> {
-    if has_ended(standing) || !task.is_alive() {
+    if standing.has_ended() || !task.is_alive() {
         return None;
     }
 
@@ -305,6 +304,7 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::assignment::EndpointRecord;
     use shoal_proto::certificate::KeyPair;
     use shoal_proto::codec;
     use shoal_proto::object::Secret;
@@ -357,5 +357,28 @@ mod tests {
             }
             assert!(!text.contains("registry-login"));
         }
+    }
+
+    #[test]
+    fn a_task_that_has_ended_is_stored_as_out_of_service() {
+        let id = TaskId::from_bits(1);
+        let endpoint = |serving| {
+            AssignmentItem::Endpoint(EndpointRecord {
+                serving,
+                ..EndpointRecord::new(
+                    Default::default(),
+                    EndpointOwner::Task(id),
+                    [10, 0, 0, 2].into(),
+                    Default::default(),
+                )
+            })
+        };
+        let standing = Standing {
+            state: LoneState::Down(String::new()),
+            restarts: 0,
+            run: None,
+        };
+        let stored = storable(vec![endpoint(true)], &[(id, standing)].into(), false);
+        assert_eq!(stored.put, [endpoint(false)]);
     }
 }

@@ -31,6 +31,12 @@ pub(crate) struct Standing {
     pub(crate) run: Option<Run>,
 }
 
+impl Standing {
+    pub(super) fn has_ended(&self) -> bool {
+        self.run.is_none() && matches!(self.state, LoneState::Down(_))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Roster {
     pub(crate) tasks: BTreeMap<TaskId, Standing>,

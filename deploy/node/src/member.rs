@@ -25,6 +25,7 @@ use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::RegistryAccessResponse;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -91,7 +92,13 @@ impl Member {
             ..bootstrap
         };
         let manager = Manager::bootstrap(manager_options, spec).await?;
-        Ok(Self::start(options, identity, file, Some(manager)))
+        Ok(Self::start(
+            options,
+            identity,
+            file,
+            Some(manager),
+            Instant::now(),
+        ))
     }
 
     /// Starts a node whose certificate was just issued. [`Member::wait_joined`] waits until the
@@ -111,7 +118,13 @@ impl Member {
             }
             NodeRole::Worker => None,
         };
-        Ok(Self::start(options, identity, file, manager))
+        Ok(Self::start(
+            options,
+            identity,
+            file,
+            manager,
+            Instant::now(),
+        ))
     }
 
     /// Starts a node that joined its cluster before this process started.
@@ -120,6 +133,7 @@ impl Member {
         identity: Arc<NodeIdentity>,
         mut file: NodeFile,
     ) -> Result<Self, Failure> {
+        let began = Instant::now();
         let manager = match identity.role() {
             NodeRole::Manager => {
                 let manager_options = manager_options(&options, Arc::clone(&identity), &file);
@@ -144,7 +158,7 @@ impl Member {
                 tracing::warn!(%failure, "cannot store the data path port of this node");
             }
         }
-        Ok(Self::start(options, identity, file, manager))
+        Ok(Self::start(options, identity, file, manager, began))
     }
 
     fn start(
@@ -152,6 +166,7 @@ impl Member {
         identity: Arc<NodeIdentity>,
         file: NodeFile,
         manager: Option<Manager>,
+        began: Instant,
     ) -> Self {
         identity.use_transport(options.transport.clone());
         let stop = CancellationToken::new();
@@ -165,10 +180,11 @@ impl Member {
             options: options.clone(),
         });
         let dialling = Arc::clone(&core);
-        let (hosting, started) = (Arc::clone(&core), tokio::time::Instant::now());
+        let (hosting, started) = (Arc::clone(&core), Instant::now());
         let locating = Arc::clone(&core);
         let storage = Storage {
             folder: options.data_dir.join(alone::FOLDER),
+            started: began,
             address: Arc::new(move || {
                 let file = locating.file();
                 let is_here = !file.may_have_moved(&*locating.options.machine);
@@ -457,7 +473,7 @@ impl Core {
 
     /// Returns the address of this node's manager, unless it would keep the agent waiting. A manager that has
     /// just `started` finds its leader in a moment.
-    fn manager_for_session(&self, started: tokio::time::Instant) -> Option<String> {
+    fn manager_for_session(&self, started: Instant) -> Option<String> {
         let manager = self.manager()?;
         let has_leader = manager.leader().is_some() || started.elapsed() < STARTING;
         let is_ready = has_leader && manager.failure().is_none();

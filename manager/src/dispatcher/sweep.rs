@@ -5,6 +5,7 @@
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_manager_core::store::Store;
@@ -119,7 +120,13 @@ fn deadlines(
 async fn keep_standing(inner: &Inner, period: Duration) {
     let dispatcher = &inner.dispatcher;
     let contact = inner.raft.contact();
-    if !inner.in_contact(period) {
+    let in_contact = inner.in_contact(period);
+    let lacks_majority = !in_contact && inner.raft.view().leads;
+    inner
+        .peers
+        .lacks_majority
+        .store(lacks_majority, Ordering::Relaxed);
+    if !in_contact {
         if dispatcher.standing().lose(contact) {
             tracing::warn!("no contact with a leader: agents have to connect to another manager");
             dispatcher.close_all(&Status::unavailable(

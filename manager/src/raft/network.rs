@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -176,6 +177,7 @@ impl PeerLink {
             to: self.target,
             body: codec::encode(question).into(),
             delay_ms: self.pace.round_trip_ms(),
+            lacks_majority: self.peers.lacks_majority.load(Ordering::Relaxed),
             ..RaftMessage::default()
         };
         let timeout = timeout + transfer_time(message.body.len());

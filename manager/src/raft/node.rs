@@ -243,7 +243,7 @@ pub struct RaftNode {
     /// leader: time of the last confirmation by a majority.
     contact: Mutex<Option<Instant>>,
     /// Node of the last known leader.
-    followed: Mutex<Option<NodeId>>,
+    followed: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl std::fmt::Debug for RaftNode {
@@ -362,16 +362,26 @@ impl RaftNode {
         self.heard.send_replace(Instant::now());
     }
 
-    /// Records that the leader, which runs on `node`, sent a valid message.
-    pub(crate) fn heard_of_leader(&self, node: NodeId) {
+    /// Records that the leader, which runs on `node`, sent a valid message. A leader that `lacks_majority` is no
+    /// contact: the agents of this manager would keep sessions that store nothing, and never work alone.
+    pub(crate) fn heard_of_leader(&self, node: NodeId, lacks_majority: bool) {
+        let now = Instant::now();
         self.postpone_election();
-        *self.contact.lock() = Some(Instant::now());
-        *self.followed.lock() = Some(node);
+        *self.followed.lock() = Some((node, now));
+        if !lacks_majority {
+            *self.contact.lock() = Some(now);
+        }
     }
 
     /// Returns the node of the last known leader.
     pub(crate) fn followed(&self) -> Option<NodeId> {
-        *self.followed.lock()
+        self.followed.lock().map(|(node, _)| node)
+    }
+
+    /// Returns the time of the last contact, or of a later message of a leader without a majority.
+    pub(crate) fn last_heard(&self) -> Option<Instant> {
+        let message = self.followed.lock().map(|(_, at)| at);
+        self.contact().max(message)
     }
 
     /// Returns the time of the last contact with a leader that has a majority; `None` if there was

@@ -184,7 +184,7 @@ impl RaftNode {
             let pulse = pulses.message().await.ok()??;
             if self.follows(pulse.term, pulse.leader) {
                 self.pulses.state().received = Some(Instant::now());
-                self.heard_of_leader(leader.node_id);
+                self.heard_of_leader(leader.node_id, false);
             }
         }
     }

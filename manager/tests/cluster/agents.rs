@@ -355,6 +355,22 @@ async fn nodes_have_time_to_return_to_a_manager_that_was_started_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_follower_of_a_leader_without_a_majority_holds_no_sessions() {
+    let mut cluster = Cluster::new(5).await;
+    let identity = cluster.worker().await;
+    let left = [cluster.follower().await, cluster.leader().await];
+    let addr = cluster.members[left[0]].options.advertise_addr.to_string();
+    let agent = Agent::connect(&identity, &addr).await.unwrap();
+    for index in (0..5).filter(|index| !left.contains(index)) {
+        cluster.members[index].kill().await;
+    }
+
+    let status = agent.wait("sent elsewhere", |s| s.closed.clone()).await;
+    assert!(status.message().contains("no contact"), "{status}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_without_a_leader_holds_no_sessions_and_judges_nobody() {
     let mut cluster = Cluster::new(3).await;
     let identity = cluster.worker().await;

@@ -17,7 +17,9 @@ mod prunes;
 mod replicas;
 mod restorable;
 mod returns;
+mod revivals;
 mod roots;
+mod secrets;
 mod settled;
 mod slots;
 mod stacks;
@@ -37,7 +39,9 @@ pub(crate) use messages::{Messages, check_all_told};
 pub(crate) use promotions::check_promotion;
 pub(crate) use prunes::{Backup, check_prune};
 pub(crate) use restorable::{Stated, check_recovered, check_restorable, vault_troubles};
+pub(crate) use revivals::{check_revivals, revived};
 pub(crate) use roots::{check_mutual_trust, check_root};
+pub(crate) use secrets::{check_stored, may_store_secrets};
 pub(crate) use settled::{Expected, settled};
 
 /// A broken rule.

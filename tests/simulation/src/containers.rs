@@ -5,9 +5,10 @@
 
 pub(crate) mod volume_disk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -26,6 +27,7 @@ use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
 use tokio::sync::watch;
 
+use crate::checks::revived;
 use crate::clock;
 use crate::volumes::{self, Ledger, Volumes};
 use volume_disk::SimulatedVolumes;
@@ -71,7 +73,12 @@ impl Fate {
 #[derive(Debug, Clone)]
 struct Container {
     task: Arc<Task>,
-    started: bool,
+    /// Number of its starts.
+    runs: u32,
+    /// Whether the files of its secrets exist. They end with the power, and with the task.
+    has_secrets: bool,
+    /// Whether it has ended together with its host.
+    is_interrupted: bool,
     /// Time from which the program listens at the latest.
     listens_by: Duration,
     /// Time and code of the exit. The time may lie in the future.
@@ -94,18 +101,21 @@ impl Container {
     }
 
     fn is_running(&self) -> bool {
-        self.started && self.exit_code().is_none()
+        self.runs > 0 && self.exit_code().is_none()
     }
 
     fn observed(&self) -> Observed {
         match self.exit_code() {
             Some(code) => Observed::Exited(Exit {
                 container: self.status(Some(code)),
-                reason: String::new(),
+                reason: match self.is_interrupted {
+                    true => "stopped together with its node".to_owned(),
+                    false => String::new(),
+                },
                 cause: None,
-                is_interrupted: code == KILLED,
+                is_interrupted: self.is_interrupted,
             }),
-            None if self.started => Observed::Running(self.status(None)),
+            None if self.runs > 0 => Observed::Running(self.status(None)),
             None => Observed::Created(self.status(None)),
         }
     }
@@ -115,6 +125,11 @@ impl Container {
         if self.is_running() {
             self.exit = Some((clock::elapsed(), code));
         }
+    }
+
+    fn interrupt(&mut self, code: i32) {
+        self.is_interrupted |= self.is_running();
+        self.end(code);
     }
 }
 
@@ -127,6 +142,10 @@ struct Shared {
     containers: Mutex<BTreeMap<TaskId, Container>>,
     /// Notified when a container ends for another reason than its fate.
     ended: watch::Sender<()>,
+    /// The tasks whose end the managers may have heard of.
+    finished: Mutex<BTreeSet<TaskId>>,
+    /// Whether the host shuts down, so that no container starts.
+    is_ending: AtomicBool,
     /// The state of the networks that the agent applied last.
     networks: Mutex<Arc<NetworkView>>,
     volumes: Volumes,
@@ -161,6 +180,32 @@ impl Containers {
         running.map(|one| Arc::clone(&one.task)).collect()
     }
 
+    /// Returns how often each running container has started.
+    pub(crate) fn runs(&self) -> BTreeMap<TaskId, u32> {
+        let containers = self.all();
+        let running = containers.values().filter(|one| one.is_running());
+        running.map(|one| (one.task.id, one.runs)).collect()
+    }
+
+    /// Returns the tasks of all containers.
+    pub(crate) fn tasks(&self) -> Vec<TaskId> {
+        self.all().keys().copied().collect()
+    }
+
+    /// Records that the managers may have heard of a task's end.
+    pub(crate) fn finish(&self, task: TaskId) {
+        self.0.finished.lock().insert(task);
+    }
+
+    pub(crate) fn is_finished(&self, task: TaskId) -> bool {
+        self.0.finished.lock().contains(&task)
+    }
+
+    fn remove(&self, task: TaskId) {
+        self.all().remove(&task);
+        self.finish(task);
+    }
+
     /// Number of all containers, with those that have exited.
     pub(crate) fn count(&self) -> usize {
         self.all().len()
@@ -174,10 +219,22 @@ impl Containers {
     /// Ends all containers, because the host has lost its power.
     pub(crate) fn power_cut(&self) {
         for container in self.all().values_mut() {
-            container.end(KILLED);
+            container.interrupt(KILLED);
+            container.has_secrets = false;
         }
 
+        self.0.is_ending.store(false, Ordering::Relaxed);
         *self.0.networks.lock() = Arc::default();
+        self.0.ended.send_replace(());
+    }
+
+    /// Stops all containers, because the host shuts down. Their programs exit without an error.
+    pub(crate) fn stop_all(&self) {
+        self.0.is_ending.store(true, Ordering::Relaxed);
+        self.write();
+        for container in self.all().values_mut() {
+            container.interrupt(0);
+        }
         self.0.ended.send_replace(());
     }
 
@@ -226,7 +283,7 @@ impl Engine {
     }
 
     /// Waits for a random time up to this limit.
-    async fn take_up_to(&self, limit: Duration) {
+    pub(crate) async fn take_up_to(&self, limit: Duration) {
         let share: f64 = self.random().random();
         tokio::time::sleep(limit.mul_f64(share)).await;
     }
@@ -246,6 +303,8 @@ pub(crate) struct Simulated {
     engine: Engine,
     task: Arc<Task>,
     fate: Fate,
+    /// Whether the agent has passed all secrets of the task.
+    has_secrets: bool,
 }
 
 impl Simulated {
@@ -258,6 +317,54 @@ impl Simulated {
 
     fn container(&self) -> Option<Container> {
         self.engine.containers.all().get(&self.task.id).cloned()
+    }
+
+    /// Creates the container unless it exists, and places its secrets unless it has them.
+    fn create(&self) -> Result<ContainerStatus, Failure> {
+        if !self.has_secrets && !self.container().is_some_and(|one| one.has_secrets) {
+            return Err(Failure::not_found("a secret is missing"));
+        }
+
+        self.engine.containers.volumes().mount(&self.task)?;
+        let mut containers = self.engine.containers.all();
+        let container = containers.entry(self.task.id).or_insert_with(|| Container {
+            task: Arc::clone(&self.task),
+            runs: 0,
+            has_secrets: false,
+            is_interrupted: false,
+            listens_by: Duration::MAX,
+            exit: None,
+        });
+        container.has_secrets = true;
+        Ok(container.status(None))
+    }
+
+    /// Takes the time of a start. Never returns on a host that shuts down.
+    async fn await_start(&self) {
+        self.engine.take_up_to(self.pace()).await;
+        if self.engine.containers.0.is_ending.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Starts the program of a container that does not run.
+    fn launch(&self) -> Result<ContainerStatus, Failure> {
+        let status = self.create()?;
+        let share: f64 = self.engine.random().random();
+        let end = clock::elapsed() + Duration::from_secs(3).mul_f64(share);
+
+        self.engine.containers.volumes().write(&self.task);
+        if let Some(container) = self.engine.containers.all().get_mut(&self.task.id) {
+            container.runs += 1;
+            container.is_interrupted = false;
+            container.listens_by = clock::elapsed() + LATEST_LISTENING;
+            container.exit = match self.fate {
+                Fate::Fails => Some((end, 1)),
+                Fate::Completes => Some((end, 0)),
+                _ => None,
+            };
+        }
+        Ok(status)
     }
 }
 
@@ -284,44 +391,35 @@ impl Controller for Simulated {
             return Err(Failure::invalid("the container's command is invalid"));
         }
 
-        self.engine.containers.volumes().mount(&self.task)?;
-        let mut containers = self.engine.containers.all();
-        let container = containers.entry(self.task.id).or_insert_with(|| Container {
-            task: Arc::clone(&self.task),
-            started: false,
-            listens_by: Duration::MAX,
-            exit: None,
-        });
-        Ok(container.status(None))
+        // A cluster that has gone back to a backup may assign a former task anew.
+        if self.container().is_none() {
+            let finished = &self.engine.containers.0.finished;
+            finished.lock().remove(&self.task.id);
+        }
+        self.create()
     }
 
     async fn start(&mut self) -> Result<ContainerStatus, Failure> {
-        self.engine.take_up_to(self.pace()).await;
-        let share: f64 = self.engine.random().random();
-        let life = Duration::from_secs(3).mul_f64(share);
-        let mut containers = self.engine.containers.all();
-        let container = containers
-            .get_mut(&self.task.id)
-            .ok_or_else(|| Failure::not_found("No such container"))?;
-        if !container.started {
-            self.engine.containers.volumes().mount(&self.task)?;
-            self.engine.containers.volumes().write(&self.task);
-            container.started = true;
-            container.listens_by = clock::elapsed() + LATEST_LISTENING;
-            container.exit = match self.fate {
-                Fate::Fails => Some((clock::elapsed() + life, 1)),
-                Fate::Completes => Some((clock::elapsed() + life, 0)),
-                _ => None,
-            };
+        self.await_start().await;
+        match self.container() {
+            Some(container) if container.runs > 0 => Ok(container.status(None)),
+            Some(_) => self.launch(),
+            None => Err(Failure::not_found("No such container")),
         }
-
-        Ok(container.status(None))
     }
 
     async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
-        self.engine.containers.all().remove(&self.task.id);
-        self.prepare().await?;
-        self.start().await
+        self.await_start().await;
+        if let Some(container) = self.container().filter(Container::is_running) {
+            return Ok(container.status(None));
+        }
+
+        let containers = &self.engine.containers;
+        if containers.is_finished(self.task.id) {
+            let violation = &containers.volumes().ledger.violation;
+            violation.get_or_init(|| revived(&self.task, &self.engine.hostname));
+        }
+        self.launch()
     }
 
     async fn listens(&mut self) -> Option<bool> {
@@ -374,8 +472,17 @@ impl Controller for Simulated {
         Ok(container.status(code))
     }
 
+    /// The agent calls this once it has queued the report of the task's end.
+    async fn keep_stopped(&mut self) {
+        let containers = &self.engine.containers;
+        containers.finish(self.task.id);
+        if let Some(container) = containers.all().get_mut(&self.task.id) {
+            container.has_secrets = false;
+        }
+    }
+
     async fn remove(&mut self) -> Result<(), Failure> {
-        self.engine.containers.all().remove(&self.task.id);
+        self.engine.containers.remove(self.task.id);
         Ok(())
     }
 
@@ -444,20 +551,21 @@ impl Executor for Engine {
         Some(self.volumes.clone()?)
     }
 
-    fn controller(&self, task: Arc<Task>, _dependencies: Dependencies) -> Simulated {
+    fn controller(&self, task: Arc<Task>, dependencies: Dependencies) -> Simulated {
         Simulated {
             engine: self.clone(),
             fate: Fate::of(&task.spec.container.image),
+            has_secrets: dependencies.secrets.len() >= task.spec.container.secrets.len(),
             task,
         }
     }
 
     async fn known_tasks(&self) -> Result<Vec<TaskId>, Failure> {
-        Ok(self.containers.all().keys().copied().collect())
+        Ok(self.containers.tasks())
     }
 
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        self.containers.all().remove(&task);
+        self.containers.remove(task);
         Ok(())
     }
 
@@ -538,5 +646,27 @@ mod tests {
             (engine.containers.running().len(), engine.containers.count()),
             (0, 3)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restart_needs_secrets_after_a_reboot_and_a_task_that_has_not_ended() {
+        let engine = engine();
+        let violation = || engine.containers.volumes().ledger.violation.get();
+        let mut task = started(&engine, 1, "web:1").await;
+        task.has_secrets = false;
+        engine.containers.crash_one(&mut engine.random());
+        task.restart().await.unwrap();
+        assert_eq!(engine.containers.runs(), [(task.task.id, 2)].into());
+
+        engine.containers.power_cut();
+        assert!(task.restart().await.is_err());
+        task.has_secrets = true;
+        task.restart().await.unwrap();
+        assert_eq!(violation(), None);
+
+        task.shutdown().await.unwrap();
+        task.keep_stopped().await;
+        task.restart().await.unwrap();
+        assert!(violation().is_some());
     }
 }

@@ -33,6 +33,8 @@ use machine::SimulatedMachine;
 
 /// Time that a service manager gives a daemon to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time from the end of the daemon to the end of a shutdown.
+const POWER_OFF: Duration = Duration::from_millis(500);
 
 /// Clones are the same host.
 #[derive(Debug, Clone)]
@@ -276,6 +278,26 @@ impl Host {
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, stopping).await;
         self.kill();
+    }
+
+    /// Shuts the machine down in order, with the steps of the real daemon.
+    pub(crate) async fn shut_down(&self) {
+        let keys = self.unlock_keys().clone();
+        let containers = self.containers().clone();
+        let stopping = self.ask(|node| async move {
+            let manager = node.running_manager();
+            node.leave_service().await;
+            containers.stop_all();
+            node.stop_for_long().await;
+            if let Some(manager) = manager {
+                keys.note(&manager.local());
+            }
+            Ok(())
+        });
+        let _ = tokio::time::timeout(STOP_TIMEOUT, stopping).await;
+        self.kill();
+        tokio::time::sleep(POWER_OFF).await;
+        self.cut_power();
     }
 
     /// Kills the daemon. The containers run on.

@@ -1,5 +1,6 @@
 //! The plan of a run: the seed decides the cluster, its lasting conditions, and what goes wrong when.
 
+mod alone;
 mod autolock;
 mod cures;
 mod disaster;
@@ -65,6 +66,8 @@ enum Fault {
     Blackout,
     /// The daemon stops in order.
     Stop,
+    /// The host shuts down in order. Only the phase without a majority has this fault.
+    Shutdown,
     /// The daemon stops, and a newer release takes its place.
     Upgrade,
     Suspend,

@@ -6,6 +6,7 @@ mod encryption;
 mod jobs;
 pub(crate) mod misfits;
 mod rollouts;
+pub(crate) mod site;
 mod stacks;
 
 use std::sync::Arc;

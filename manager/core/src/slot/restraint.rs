@@ -46,7 +46,10 @@ pub(crate) fn restraint(store: &Store, task: &Task) -> Option<Restraint> {
     } else if spec.needs_manager_to_boot {
         Some(Restraint::Setting)
     } else {
-        let found = of_volumes(store, task).filter(|_| !Flaw::BootsBesideStandby.is_planted());
+        let ignored = Flaw::BootsBesideStandby
+            .is_planted()
+            .then_some(Obstacle::StandbyCopy);
+        let found = of_volumes(store, task).filter(|found| Some(*found) != ignored);
         found.map(|_| Restraint::Volume)
     }
 }

@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use shoal_node::address::Interfaces;
 use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
+use shoal_proto::object::Task;
 
 use crate::containers::Engine;
 use crate::containers::volume_disk::{SimulatedVolumes, Sources};
@@ -108,5 +110,9 @@ impl Overlays for Engine {
 
     fn release_addresses(&self) -> BoxFuture<'_, ()> {
         Box::pin(ready(()))
+    }
+
+    fn await_clients(&self, _tasks: Vec<Arc<Task>>) -> BoxFuture<'_, ()> {
+        Box::pin(self.take_up_to(Duration::from_secs(2)))
     }
 }

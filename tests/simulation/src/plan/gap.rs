@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use shoal_manager_core::slot::is_up_to_date;
+use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::time::Timestamp;
 
@@ -17,6 +18,13 @@ const AFTERMATH: Duration = Duration::from_secs(20);
 
 /// The wanted tasks, and since when each node has its state.
 type Census = (BTreeSet<TaskId>, Vec<(NodeId, Timestamp)>);
+
+/// Returns the tasks that have moved because all replicas shared a node. That may happen up to a minute after healing.
+pub(super) fn separated(store: &Store) -> BTreeSet<TaskId> {
+    let moves = store.tasks().filter_map(|task| task.by_move.as_ref());
+    let separations = moves.filter(|one| one.separates);
+    separations.map(|one| one.from).collect()
+}
 
 impl Run {
     /// Interrupts one host of a settled cluster, and checks that every task and node stays.
@@ -34,7 +42,8 @@ impl Run {
         self.inject(step).await;
         tokio::time::sleep(AFTERMATH).await;
         self.heal("a short gap").await?;
-        let (tasks_after, nodes_after) = self.census()?;
+        let (mut tasks_after, nodes_after) = self.census()?;
+        tasks_after.extend(separated(&self.store()?));
         if !tasks.is_subset(&tasks_after) || nodes != nodes_after {
             return Err(format!(
                 "short gap: {step:?} took a node down or replaced a task"

@@ -40,6 +40,7 @@ impl Run {
             Fault::PowerCut => host.cut_power(),
             Fault::Blackout => self.world.hosts().iter().for_each(Host::cut_power),
             Fault::Stop => host.stop().await,
+            Fault::Shutdown => host.shut_down().await,
             Fault::Upgrade => {
                 host.install(LEVEL);
                 host.stop().await;
@@ -67,7 +68,9 @@ impl Run {
             Fault::FailedSync => host.disk().set_next_sync_fails(false),
             Fault::ClockStep(_) => host.clock().step(0),
             Fault::ClockDrift(_) => host.clock().drift(0),
-            Fault::Kill | Fault::PowerCut | Fault::Stop | Fault::Upgrade => host.start(),
+            Fault::Kill | Fault::PowerCut | Fault::Stop | Fault::Shutdown | Fault::Upgrade => {
+                host.start()
+            }
             Fault::Blackout => self.world.hosts().iter().for_each(Host::start),
             Fault::Suspend => host.set_suspended(false),
             Fault::OtherRole => self.try_role(host, self.role(host)).await,
@@ -82,7 +85,7 @@ impl Run {
         }
     }
 
-    fn set_cuts(&self, host: &Host, fault: Fault, is_cut: bool) {
+    pub(super) fn set_cuts(&self, host: &Host, fault: Fault, is_cut: bool) {
         let network = self.world.network();
         for other in 0..self.plan.hosts() {
             if [Fault::Cut(other), Fault::Mute, Fault::Isolate].contains(&fault) {

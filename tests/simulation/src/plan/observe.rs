@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::checks::{
     Checks, Overlaps, Violation, check_daemons, check_mutual_trust, check_open_copies,
+    check_revivals,
 };
 use crate::clock;
 use crate::host::Host;
@@ -79,7 +80,11 @@ async fn watch_hosts(world: World) -> Result<(), Violation> {
         check_open_copies(&hosts)?;
         hosts.iter().for_each(|host| host.containers().write());
         match world.leader().and_then(|host| host.manager()) {
-            Some(leader) => overlaps.check(clock::elapsed(), &leader.local(), &running(&hosts))?,
+            Some(leader) => {
+                let store = leader.local();
+                check_revivals(&hosts, &store)?;
+                overlaps.check(clock::elapsed(), &store, &running(&hosts))?;
+            }
             None => overlaps.excuse(),
         }
         sleep(INTERVAL).await;

@@ -17,9 +17,10 @@ use shoal_proto::time::Timestamp;
 use shoal_proto::volume::CopyState;
 use tokio::time::{sleep, timeout};
 
+use super::alone::BOOTS_WITHIN;
 use super::duties::DONE_WITHIN;
 use super::run::Run;
-use super::{millis, pick};
+use super::{Fault, millis, pick};
 use crate::checks::{Stated, check_promotion, check_recovered};
 use crate::host::Host;
 use crate::volumes::PROTECTED;
@@ -117,7 +118,11 @@ impl Run {
         }
         check_recovered(self.world.ledger(), stated).map_err(|violation| violation.to_string())?;
 
+        // The vault's former node finds no manager at first, and has an open copy.
+        self.set_cuts(&source, Fault::Isolate, true);
         source.start();
+        sleep(BOOTS_WITHIN).await;
+        self.set_cuts(&source, Fault::Isolate, false);
         self.heal("a recovery").await?;
         Ok(format!("{recovery:?} after {mishaps}"))
     }

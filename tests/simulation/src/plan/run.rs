@@ -14,7 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::duties::DONE_WITHIN;
 use super::{Disaster, Fault, Plan, Step, moves, observe, pick};
-use crate::checks::{Expected, check_all_told, check_lock, check_peak, check_root, settled};
+use crate::checks::{
+    Expected, check_all_told, check_lock, check_peak, check_root, check_stored, settled,
+};
 use crate::host::Host;
 use crate::network::Link;
 use crate::workload::Workload;
@@ -89,6 +91,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         true => run.check_duties().await?,
         false => "no duties".to_owned(),
     };
+    let alone = run.lose_majority().await?;
     match run.plan.disaster {
         Some(disaster) => {
             run.suffer(disaster, backup).await?;
@@ -109,7 +112,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
 
     check_peak().map_err(|violation| violation.to_string())?;
     let (reads, writes) = run.workload.counts();
-    Ok(format!("{reads} reads, {writes} writes, {duties}"))
+    Ok(format!("{reads} reads, {writes} writes, {duties}, {alone}"))
 }
 
 impl Run {
@@ -147,6 +150,9 @@ impl Run {
             version.ok_or("does not rest: there is no leader")
         };
         sleep(CALM).await;
+        // A node that has been steady for that time may be getting a replica.
+        self.expect("end its moves", SETTLES_WITHIN, || self.is_settled())
+            .await?;
         let is_told = || async {
             let manager = self.leader()?.manager().ok_or("no manager leads")?;
             check_all_told(&manager.local(), manager.now(), REST)
@@ -306,6 +312,9 @@ impl Run {
         settled(&store, &expected)?;
         if store.level() != LEVEL {
             return Err(format!("the cluster stays at level {}", store.level()));
+        }
+        for host in self.living() {
+            check_stored(&host, &store)?;
         }
 
         self.managers()
