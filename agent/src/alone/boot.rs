@@ -88,7 +88,7 @@ fn staleness(written_at: Timestamp, now: Timestamp) -> Option<String> {
 }
 
 fn displacement(stored: IpAddr, (addr, is_here): (IpAddr, bool)) -> Option<String> {
-    (stored != addr || !is_here).then(|| format!("it no longer has the address {stored}"))
+    (stored != addr || !is_here).then(|| format!("it needs its former address {stored} for that"))
 }
 
 /// Waits until the node has to work by its stored assignments. Returns `None` if it never will.
@@ -186,7 +186,12 @@ async fn examine<E: Executor>(stored: &Stored, executor: &E) -> BTreeMap<TaskId,
 fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>) -> Boot {
     let mut runs = BTreeMap::new();
     let mut stopped = BTreeSet::new();
-    let mut others = Vec::new();
+    let left_down = stored.left_down.into_iter().map(|(name, reason)| LoneTask {
+        name,
+        state: LoneState::Down(reason),
+        restarts: 0,
+    });
+    let mut others = Vec::from_iter(left_down);
     stored.set.put.retain_mut(|item| {
         let AssignmentItem::Task(task) = item else {
             return true;

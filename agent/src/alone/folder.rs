@@ -31,6 +31,8 @@ pub(super) struct Stored {
     pub(super) has_secrets: bool,
     pub(super) set: AssignmentSet,
     pub(super) runs: BTreeMap<TaskId, Run>,
+    /// The tasks that an earlier boot has left down, and the reasons. Only reports need them.
+    pub(super) left_down: Vec<(String, String)>,
 }
 
 /// The node's private key seals the file. So autolock covers the file, and no other identity opens it.

@@ -150,6 +150,11 @@ impl Local {
                 standing.run.get_or_insert_default();
             }
         }
+        let others = self.roster.lock().others.clone();
+        let left_down = others.into_iter().filter_map(|task| match task.state {
+            LoneState::Down(reason) => Some((task.name, reason)),
+            _ => None,
+        });
         let (addr, _) = (storage.address)();
         let written_at = options.clock.now();
         let credentials = options.identity.current();
@@ -165,6 +170,7 @@ impl Local {
                 has_secrets,
                 set: storable(assignments.into_items(), &standings, has_secrets),
                 runs: runs.collect(),
+                left_down: left_down.collect(),
             };
             folder::write(path, &stored, &credentials, &entropy)
         };

@@ -52,7 +52,10 @@ impl Roster {
         Self {
             tasks: BTreeMap::new(),
             others: Vec::new(),
-            basis: Basis::Nothing("it is still waiting for a manager".to_owned()),
+            basis: Basis::Nothing(
+                "it is still waiting for a manager, and leaves its containers as they are"
+                    .to_owned(),
+            ),
             since: (now, Instant::now()),
         }
     }

@@ -83,7 +83,8 @@ impl Member {
     }
 
     async fn wait_for_session_after(&self, former: &SessionInfo) -> Result<(), Failure> {
-        let is_new = |info: &SessionInfo| info.connected && info.session_id != former.session_id;
+        // A manager that has started again gives out the same session ids.
+        let is_new = |info: &SessionInfo| info.connected && info != former;
         let mut session = self.agent.session();
         let answered = session.wait_for(|info| is_new(info) || info.is_removed);
         let is_connected = tokio::time::timeout(SESSION_LIMIT, answered)
