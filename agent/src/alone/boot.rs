@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use shoal_proto::assignment::{AssignmentItem, AssignmentSet, EndpointOwner};
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::{Task, TaskStatus};
 use shoal_proto::spec::RestartCondition;
 use shoal_proto::task_state::TaskState;
@@ -141,7 +141,7 @@ pub(crate) async fn await_boot<E: Executor>(
 
     stored.runs.retain(|task, _| marked.contains(task));
     let facts = examine(&stored, executor).await;
-    Some(plan(stored, &facts))
+    Some(plan(stored, &facts, options.identity.node_id()))
 }
 
 async fn examine<E: Executor>(stored: &Stored, executor: &E) -> BTreeMap<TaskId, Facts> {
@@ -183,7 +183,7 @@ async fn examine<E: Executor>(stored: &Stored, executor: &E) -> BTreeMap<TaskId,
     join_all(examinations).await.into_iter().collect()
 }
 
-fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>) -> Boot {
+fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>, node: NodeId) -> Boot {
     let mut runs = BTreeMap::new();
     let mut stopped = BTreeSet::new();
     let left_down = stored.left_down.into_iter().map(|(name, reason)| LoneTask {
@@ -219,13 +219,15 @@ fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>) -> Boot {
         true
     });
 
-    // The endpoints of this node's tasks may be older than their last start or stop.
+    // The endpoints of this node's tasks may be older than their last start or stop. A task that has ended, or that
+    // an earlier boot has left out, is not stored any more.
     for item in &mut stored.set.put {
         if let AssignmentItem::Endpoint(endpoint) = item
             && let EndpointOwner::Task(id) = endpoint.owner
-            && let Some(facts) = facts.get(&id)
+            && endpoint.node == node
         {
-            endpoint.serving = runs.contains_key(&id) || endpoint.serving && facts.is_running;
+            let is_running = facts.get(&id).is_some_and(|facts| facts.is_running);
+            endpoint.serving = runs.contains_key(&id) || endpoint.serving && is_running;
         }
     }
     Boot {
@@ -240,6 +242,7 @@ fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>) -> Boot {
 #[cfg(test)]
 mod tests {
     use shoal_proto::alone::Restraint;
+    use shoal_proto::assignment::EndpointRecord;
     use shoal_proto::spec::RestartPolicy;
 
     use super::*;
@@ -288,6 +291,32 @@ mod tests {
             let reason = obstacle(&task, &facts).unwrap_or_default();
             assert!(reason.contains(words), "{words}: {reason}");
         }
+    }
+
+    #[test]
+    fn an_own_task_that_is_not_stored_gets_no_requests() {
+        let endpoint = |number, serving| {
+            let owner = EndpointOwner::Task(TaskId::from_bits(number));
+            let node = NodeId::from_bits(number);
+            AssignmentItem::Endpoint(EndpointRecord {
+                serving,
+                ..EndpointRecord::new(Default::default(), owner, [10, 0, 0, 2].into(), node)
+            })
+        };
+        let stored = Stored {
+            format: 5,
+            written_at: Timestamp::ZERO,
+            addr: [192, 0, 2, 1].into(),
+            has_secrets: false,
+            set: AssignmentSet {
+                put: vec![endpoint(1, true), endpoint(2, true)],
+                ..AssignmentSet::default()
+            },
+            runs: BTreeMap::new(),
+            left_down: Vec::new(),
+        };
+        let boot = plan(stored, &BTreeMap::new(), NodeId::from_bits(1));
+        assert_eq!(boot.set.put, [endpoint(1, false), endpoint(2, true)]);
     }
 
     #[test]

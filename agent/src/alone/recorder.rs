@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_kit::blocking;
-use shoal_proto::assignment::{AssignmentItem, AssignmentSet, EndpointOwner};
+use shoal_proto::assignment::{AssignmentItem, AssignmentSet};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
@@ -194,10 +194,6 @@ fn storable(
         }
     }
 
-    let has_ended = |owner| match owner {
-        EndpointOwner::Task(id) => standings.get(&id).is_some_and(Standing::has_ended),
-        _ => false,
-    };
     let put = items.into_iter().filter_map(|mut item| {
         match &mut item {
             AssignmentItem::Task(task) => *task = storable_task(task, standings.get(&task.id)?)?,
@@ -207,10 +203,6 @@ fn storable(
             AssignmentItem::Certificate(_) if !has_secrets => return None,
             AssignmentItem::Proxy(record) if !has_secrets => Arc::make_mut(record).hop = None,
             AssignmentItem::Volume(_) => return None,
-            // The managers may not know of the end, and the boot does not look at a task that is left out.
-            AssignmentItem::Endpoint(endpoint) if has_ended(endpoint.owner) => {
-                endpoint.serving = false;
-            }
             _ => {}
         }
         Some(item)
@@ -310,7 +302,6 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::assignment::EndpointRecord;
     use shoal_proto::certificate::KeyPair;
     use shoal_proto::codec;
     use shoal_proto::object::Secret;
@@ -363,28 +354,5 @@ mod tests {
             }
             assert!(!text.contains("registry-login"));
         }
-    }
-
-    #[test]
-    fn a_task_that_has_ended_is_stored_as_out_of_service() {
-        let id = TaskId::from_bits(1);
-        let endpoint = |serving| {
-            AssignmentItem::Endpoint(EndpointRecord {
-                serving,
-                ..EndpointRecord::new(
-                    Default::default(),
-                    EndpointOwner::Task(id),
-                    [10, 0, 0, 2].into(),
-                    Default::default(),
-                )
-            })
-        };
-        let standing = Standing {
-            state: LoneState::Down(String::new()),
-            restarts: 0,
-            run: None,
-        };
-        let stored = storable(vec![endpoint(true)], &[(id, standing)].into(), false);
-        assert_eq!(stored.put, [endpoint(false)]);
     }
 }
