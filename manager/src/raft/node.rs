@@ -242,7 +242,7 @@ pub struct RaftNode {
     /// Time of the last contact with a leader that has a majority. While this manager is the
     /// leader: time of the last confirmation by a majority.
     contact: Mutex<Option<Instant>>,
-    /// Node of the last known leader.
+    /// Node of the last known leader, and the time of its last message.
     followed: Mutex<Option<(NodeId, Instant)>>,
 }
 

@@ -37,7 +37,9 @@ fn surge(service: &Service) -> u32 {
 pub(super) fn surge_with(store: &Store, task: &Task) -> u32 {
     let separates = task.by_move.as_ref().is_some_and(|purpose| {
         let old = store.task(purpose.from);
-        purpose.separates && old.is_some_and(|old| !old.status.state.is_terminal())
+        // A task that has just failed is wanted until the next plan.
+        purpose.separates
+            && old.is_some_and(|old| old.is_runnable() || !old.status.state.is_terminal())
     });
     let of_service = store.service(task.service_id).map_or(1, |one| surge(one));
     if separates { 2 } else { of_service }
