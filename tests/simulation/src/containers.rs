@@ -187,6 +187,11 @@ impl Containers {
         running.map(|one| (one.task.id, one.runs)).collect()
     }
 
+    /// Returns whether a task's container has ended together with its host, and has not started since.
+    pub(crate) fn is_interrupted(&self, task: TaskId) -> bool {
+        self.all().get(&task).is_some_and(|one| one.is_interrupted)
+    }
+
     /// Returns the tasks of all containers.
     pub(crate) fn tasks(&self) -> Vec<TaskId> {
         self.all().keys().copied().collect()

@@ -54,8 +54,6 @@ struct Lone {
     runs: BTreeMap<TaskId, u32>,
     has_new_daemon: bool,
     has_rebooted: bool,
-    /// Whether a container may have failed since the last start of the daemon.
-    has_crashed: bool,
 }
 
 fn is_restarted(task: &Task) -> bool {
@@ -92,7 +90,6 @@ impl Lone {
             runs: BTreeMap::new(),
             has_new_daemon: false,
             has_rebooted: false,
-            has_crashed: false,
         };
         lone.note_tasks();
         lone
@@ -133,13 +130,10 @@ impl Lone {
         Ok(())
     }
 
-    /// Checks that a new daemon has started its containers.
+    /// Checks that the containers which ended with their host have started. Those that crashed wait for their delay.
     fn check_boot(&self, store: &Store) -> Result<(), String> {
-        let runs = self.host.containers().runs();
-        let mut down = self
-            .tasks
-            .values()
-            .filter(|task| self.wanted.contains(&task.id) && !runs.contains_key(&task.id));
+        let is_down = |id| self.wanted.contains(&id) && self.host.containers().is_interrupted(id);
+        let mut down = self.tasks.values().filter(|task| is_down(task.id));
         match down.find(|task| boots(store, &self.host, task)) {
             Some(task) => Err(format!(
                 "alone: {} has not booted {} in time",
@@ -411,8 +405,7 @@ impl Run {
 
             let fault = pick(&mut random, &faults);
             self.world.event(format!("{fault:?} on {}", host.name()));
-            lone.has_crashed = fault == Fault::Crash;
-            if lone.has_crashed {
+            if fault == Fault::Crash {
                 while host.containers().crash_one(&mut random) && random.random_bool(0.7) {}
                 continue;
             }
@@ -429,7 +422,7 @@ impl Run {
         }
 
         sleep(BOOTS_WITHIN).await;
-        for lone in lones.iter().filter(|lone| !lone.has_crashed) {
+        for lone in lones {
             lone.check_boot(store)?;
         }
         let serves = || async { lones.iter().try_for_each(|lone| lone.check_service(store)) };
