@@ -85,10 +85,9 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
         let record = wanted.entry(service).or_insert_with(|| blank(service));
         let part = record.parts.entry(subject.part.clone()).or_default();
         part.runs.insert(subject.chore, runs);
-        let stored = store
-            .protection(service)
-            .and_then(|old| old.parts.get(&subject.part));
-        part.rests_until = stored.map_or(Timestamp::ZERO, |old| old.rests_until);
+        let stored = store.protection(service);
+        part.rests_until =
+            stored.map_or(Timestamp::ZERO, |old| end_of_rest(old, &subject.part, now));
     }
 
     let is_over = |record: &Protection| match store.service_by_name(&record.service) {
@@ -107,6 +106,15 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
             .filter_map(|record| change(store, record)),
     );
     changes
+}
+
+/// A record that a leader with a fast clock has written keeps the length of its rest, but not the end.
+fn end_of_rest(record: &Protection, part: &str, now: Timestamp) -> Timestamp {
+    let end = record
+        .parts
+        .get(part)
+        .map_or(Timestamp::ZERO, |part| part.rests_until);
+    end.min(now.after(end.since(record.meta.updated_at)))
 }
 
 pub(crate) fn note(store: &Store, note: &RunNote, now: Timestamp) -> Option<Change> {

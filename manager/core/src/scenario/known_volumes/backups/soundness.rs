@@ -335,3 +335,17 @@ fn a_clock_that_was_slightly_ahead_does_not_delay_the_first_backup() {
     site.wait(60);
     assert_eq!(site.due(), ["Backup db.1"]);
 }
+
+#[test]
+fn a_clock_that_was_ahead_does_not_prolong_the_rest_after_a_pause() {
+    let mut spec = saved(single("db"));
+    spec.backup.schedule = Some("* * * * *".into());
+    let (mut site, _) = Site::protecting(spec);
+    let now = site.world.now;
+    site.world.now = now.after(std::time::Duration::from_hours(2));
+    site.finish(1, None);
+    site.world.now = now;
+    site.review();
+    site.wait(120);
+    assert!(site.due().iter().any(|run| run == "Backup db.1"));
+}
