@@ -12,7 +12,7 @@
 //! The first complete set of a manager replaces these, as it replaces any others.
 //!
 //! The stored assignments lag, so they permit nothing. A task also needs a marker, and its actor removes the marker
-//! before it stops the container or reports an end. The address of such a task may have a new owner.
+//! as soon as it is told to stop, and before it reports an end. The address of such a task may have a new owner.
 //!
 //! The records of volumes are not stored, because an outdated one could open a closed copy.
 

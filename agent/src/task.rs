@@ -343,7 +343,12 @@ impl<C: Controller> Actor<C> {
                 drop(timeout_at(stop_at, controller.wait()).await);
                 Ok(Outcome::Delayed)
             }
-            Operation::Shutdown => controller.shutdown().await.map(Outcome::Stopped),
+            Operation::Shutdown => {
+                // The successor may be waiting, so the flush does not add to the time of the stop.
+                let unmark = Box::pin(self.shared.local.unmark(self.task.id));
+                let ((), stopped) = tokio::join!(biased; unmark, controller.shutdown());
+                stopped.map(Outcome::Stopped)
+            }
             Operation::Hold => {
                 sleep_until(self.delay.end()).await;
                 Ok(Outcome::Due)
@@ -386,8 +391,8 @@ impl<C: Controller> Actor<C> {
         }
     }
 
-    /// Tells the node's networks, its disk, and then the managers. When this returns, a task that has ended or has to
-    /// stop can no longer boot.
+    /// Tells the node's networks, its disk, and then the managers. When this returns, a task that has ended can no
+    /// longer boot.
     async fn publish(&mut self, is_news: bool) {
         if self.life.next() == Operation::Observe {
             if is_news {
@@ -419,8 +424,8 @@ impl<C: Controller> Actor<C> {
         }
         // A starting task does not wait for the disk.
         let life = &self.life;
-        if life.state.is_terminal() || life.has_completed() || life.desired > TaskState::Running {
-            local.unmark(id).await;
+        if life.state.is_terminal() || life.has_completed() || life.next() == Operation::Delay {
+            Box::pin(local.unmark(id)).await;
         }
         self.published = Some((standing, is_out));
         if is_news {
