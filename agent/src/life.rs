@@ -161,8 +161,10 @@ impl Life {
 
     /// Returns whether the held end is a success.
     pub fn has_completed(&self) -> bool {
-        let held = [Revival::Held, Revival::Due].map(|step| Some(step(TaskState::Complete)));
-        held.contains(&self.revival)
+        matches!(
+            self.revival,
+            Some(Revival::Held(TaskState::Complete) | Revival::Due(TaskState::Complete))
+        )
     }
 
     /// Returns whether the task is being restarted in place, and is not ready yet.

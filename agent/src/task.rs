@@ -211,9 +211,10 @@ impl<C: Controller> Actor<C> {
         let info = self.shared.session.borrow();
         let is_alone = !info.connected && info.autonomy.is_some_and(|autonomy| autonomy.restarts);
         // The cluster may have started a replacement that writes to the same files.
-        let is_rival =
-            self.task.spec.container.writes_data() && self.run.is_some_and(|run| run.shares_data);
-        self.life.restart = match is_alone && !is_rival {
+        let is_rival = || {
+            self.task.spec.container.writes_data() && self.run.is_some_and(|run| run.shares_data)
+        };
+        self.life.restart = match is_alone && !is_rival() {
             true => self.wanted.restart,
             false => RestartCondition::None,
         };

@@ -50,19 +50,22 @@ pub enum LoneState {
 impl AgentHandle {
     /// Returns `None` while the node has a session, or has only just lost it.
     pub fn alone(&self) -> Option<AloneReport> {
-        let info = self.session().borrow().clone();
-        let assigned = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
-        let roster = self.local.roster.lock();
-        if info.connected || info.is_removed || roster.since.1.elapsed() < BRIEF_GAP {
+        let has_no_session = {
+            let session = self.session();
+            let info = session.borrow();
+            !info.connected && !info.is_removed
+        };
+        if !has_no_session || self.local.roster.lock().since.1.elapsed() < BRIEF_GAP {
             return None;
         }
 
+        let assigned = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
+        let roster = self.local.roster.lock();
         let wanted = assigned.iter().filter(|task| task.is_alive());
         let mut tasks = roster.others.clone();
         tasks.extend(wanted.filter_map(|task| {
             let standing = roster.tasks.get(&task.id)?;
-            let is_done = task.restraint == Some(Restraint::Job)
-                && matches!(standing.state, LoneState::Down(_));
+            let is_done = task.restraint == Some(Restraint::Job) && standing.has_ended();
             (!is_done).then(|| LoneTask {
                 name: task.name(),
                 state: standing.state.clone(),

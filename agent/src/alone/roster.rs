@@ -33,7 +33,7 @@ pub(crate) struct Standing {
 
 impl Standing {
     pub(super) fn has_ended(&self) -> bool {
-        self.run.is_none() && matches!(self.state, LoneState::Down(_))
+        matches!(self.state, LoneState::Down(_))
     }
 }
 

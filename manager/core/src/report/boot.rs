@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::alone::{Obstacle, Restraint};
 use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Cluster, Service, Task};
-use shoal_proto::spec::{Mount, MountKind, NodeRole, RestartCondition, is_on_own_disk};
+use shoal_proto::spec::{Mount, MountKind, NodeRole, RestartCondition, is_shared_file_system};
 
 use crate::network::encryption::is_encrypted;
 use crate::network::routes::serves;
@@ -114,13 +114,8 @@ impl<'a> Site<'a> {
 
 fn has_shared_volume(task: &Task) -> bool {
     let is_shared = |mount: &Mount| {
-        let is_memory = mount
-            .volume_options
-            .get("type")
-            .is_some_and(|kind| kind == "tmpfs");
-        mount.kind == MountKind::Volume
-            && !is_memory
-            && !is_on_own_disk(&mount.volume_driver, &mount.volume_options)
+        let kind = mount.volume_options.get("type");
+        mount.kind == MountKind::Volume && kind.is_some_and(|kind| is_shared_file_system(kind))
     };
     let container = &task.spec.container;
     container.volume_plugins().next().is_some()
