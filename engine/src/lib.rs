@@ -46,6 +46,7 @@ pub mod health;
 pub(crate) mod hold;
 pub mod metrics;
 pub(crate) mod oom;
+pub mod shortage;
 pub mod stats;
 pub mod usage;
 pub mod volume;

@@ -126,6 +126,8 @@ pub enum Feature {
     SoundBackups,
     /// Nodes restart and boot tasks without a manager, and take their tasks out of service before a shutdown.
     Alone,
+    /// Nodes report their ailments, keep the logs of deleted tasks, and remove the images that no revision needs.
+    Upkeep,
 }
 
 impl Feature {
@@ -182,7 +184,8 @@ impl Feature {
             | Self::PasswordChanges
             | Self::GuardedPayloads
             | Self::SoundBackups
-            | Self::Alone => 5,
+            | Self::Alone
+            | Self::Upkeep => 5,
         }
     }
 

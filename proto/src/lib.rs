@@ -4,6 +4,7 @@
 //! This crate contains only types. It reads no clock, generates no random numbers and performs no
 //! I/O.
 
+pub mod ailment;
 pub mod alone;
 pub mod assignment;
 pub mod autoscale;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, is_zero};
+use crate::ailment::Ailments;
 use crate::encryption::{PublicKey, TunnelEnd};
 use crate::host_network::HostNetwork;
 use crate::id::NodeId;
@@ -118,6 +119,9 @@ pub struct NodeDescription {
     /// Address on which the daemon serves metrics; `None` if it serves none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_addr: Option<SocketAddr>,
+    /// `None` for a sound node, and in clusters without [`Feature::Upkeep`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ailments: Option<Arc<Ailments>>,
 }
 
 impl NodeDescription {

@@ -167,6 +167,9 @@ impl Restrict for NodeDescription {
         if !Feature::DiskPressure.is_in(level) {
             self.has_disk_pressure = false;
         }
+        if !Feature::Upkeep.is_in(level) {
+            self.ailments = None;
+        }
         if !Feature::MetricsDiscovery.is_in(level) {
             self.metrics_addr = None;
         }

@@ -1,0 +1,21 @@
+//! The faults that a node finds on its own machine.
+
+use serde::{Deserialize, Serialize};
+
+/// Each change is a write to the store, so no field holds a figure that keeps moving.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ailments {
+    /// The error of a test write to the data root; empty if the write succeeds, or the disk is merely full.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub write_error: String,
+    /// Whether the kernel has killed a process within the last hour because the node had no memory left.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_memory: bool,
+    /// Whether the machine, or its containers together, can start only few further processes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_processes: bool,
+    /// Whether the disk pressure is due to inodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_inodes: bool,
+}
