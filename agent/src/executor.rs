@@ -77,6 +77,12 @@ pub trait Executor: Send + Sync + 'static {
         std::future::ready(())
     }
 
+    /// Returns a time before the first line of a task whose container is gone. The agent opens such a log only when
+    /// its lines are due, because a service may have thousands. Must not block.
+    fn log_start(&self, _task: TaskId) -> Option<Timestamp> {
+        None
+    }
+
     /// Returns the log of a task's container.
     fn logs(
         &self,

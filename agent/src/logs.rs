@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::stream::{self, BoxStream, StreamExt};
 use shoal_kit::call_format::FormatChannel;
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_proto::error::Failure;
@@ -56,7 +56,7 @@ impl<E: Executor> Subscriptions<E> {
 
         let lines = ReceiverStream::new(receiver);
         let groups = tokio_stream::StreamExt::chunks_timeout(lines, QUEUE_LINES, GATHERING);
-        let lines = groups.flat_map(futures::stream::iter);
+        let lines = groups.flat_map(stream::iter);
         let mut client = self.client.clone();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             if let Err(status) = client.publish_logs(lines).await {
@@ -79,20 +79,14 @@ async fn collect<E: Executor>(
     let subscription = Arc::new(subscription);
     let mut merge = Merge::default();
     for task in &subscription.task_ids {
-        let (pieces, receiver) = mpsc::channel(AHEAD_LINES);
-        // The reader ends when the merge drops the receiver.
-        tokio::spawn(read(
-            Arc::clone(&executor),
-            task.clone(),
-            Arc::clone(&subscription),
-            pieces,
-        ));
+        let pieces = open(&executor, task, &subscription);
         // The engine always reports the end of the old lines.
-        merge.add(ReceiverStream::new(receiver).boxed(), i64::MAX);
+        merge.add(pieces, i64::MAX);
     }
 
     while let Some(next) = merge.next().await {
         let chunk = match next {
+            Merged::Item(start) if start.task_id.is_empty() => continue,
             Merged::Item(chunk) => chunk,
             Merged::CaughtUp if subscription.tells_caught_up => wire::LogChunk {
                 subscription_id: subscription.id.clone(),
@@ -105,6 +99,27 @@ async fn collect<E: Executor>(
             return;
         }
     }
+}
+
+/// Returns the chunks of one task. An empty chunk stands for a log that need not be opened before its time.
+fn open<E: Executor>(
+    executor: &Arc<E>,
+    task: &str,
+    subscription: &Arc<wire::LogSubscription>,
+) -> BoxStream<'static, Piece<wire::LogChunk>> {
+    let start = task.parse().ok().and_then(|id| executor.log_start(id));
+    let start = start.map(|time| Piece::At(time.0, wire::LogChunk::default()));
+
+    let executor = Arc::clone(executor);
+    let task = task.to_owned();
+    let subscription = Arc::clone(subscription);
+    let lines = stream::once(async move {
+        let (pieces, receiver) = mpsc::channel(AHEAD_LINES);
+        // The reader ends when the merge drops the receiver.
+        tokio::spawn(read(executor, task, subscription, pieces));
+        ReceiverStream::new(receiver)
+    });
+    stream::iter(start).chain(lines.flatten()).boxed()
 }
 
 /// Reads the log of one task. The last chunk has the reason if the log cannot be read.

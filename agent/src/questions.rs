@@ -1,11 +1,15 @@
 //! Questions of this node to the manager of its current session.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_kit::call_format::FormatChannel;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::id::ServiceId;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
-use shoal_proto::wire::{ControlMessage, RegistryAccessRequest, RegistryAccessResponse};
+use shoal_proto::wire::{
+    ControlMessage, RegistryAccessRequest, RegistryAccessResponse, ServiceIds,
+};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
@@ -62,6 +66,22 @@ impl AgentHandle {
                 ErrorKind::NotImplemented,
                 "the manager needs an upgrade",
             )),
+            Err(status) => Err(Failure::unavailable(status.message())),
+        }
+    }
+
+    /// Returns those of the services that the cluster has removed. A manager of an older release names none.
+    pub async fn find_removed(
+        &self,
+        services: &BTreeSet<ServiceId>,
+    ) -> Result<BTreeSet<ServiceId>, Failure> {
+        let question = |mut manager: DispatcherClient<FormatChannel>| async move {
+            let ids = services.iter().map(ToString::to_string).collect();
+            manager.find_removed(ServiceIds { ids }).await
+        };
+        match self.ask_manager(question).await {
+            Ok(removed) => Ok(removed.ids.iter().flat_map(|id| id.parse()).collect()),
+            Err(status) if status.code() == Code::Unimplemented => Ok(BTreeSet::new()),
             Err(status) => Err(Failure::unavailable(status.message())),
         }
     }

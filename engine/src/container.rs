@@ -61,7 +61,7 @@ pub mod list;
 mod log_metadata;
 pub mod log_reader;
 pub(crate) mod log_source;
-mod log_stream;
+pub(crate) mod log_stream;
 pub mod merge;
 pub mod mounts;
 pub mod names;

@@ -31,6 +31,7 @@ use crate::container::{Containers, TaskContainer, defaults, restore, stop, unsav
 use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
+use crate::task_logs::Archive;
 use crate::usage::{self, HostUsage, RunningTask, Usage};
 use crate::volume::{VolumeStore, VolumeStoreOptions};
 use shoal_build::{Builder, BuilderOptions, Worker};
@@ -85,6 +86,7 @@ pub(crate) struct Inner {
     pub(crate) networks: NetworkController,
     pub(crate) shim_program: ShimProgram,
     pub(crate) file_watch: FileWatch,
+    pub(crate) task_logs: Archive,
     /// Cache of users that were looked up in the files of an image.
     pub(crate) users: Mutex<HashMap<UserKey, ContainerUser>>,
     pub(crate) fills: Fills,
@@ -244,6 +246,7 @@ impl Engine {
 
         let networks = NetworkController::open(network_options(&options, &entropy)).await?;
         let (builder, worker) = open_builder(&options, &images).await?;
+        let task_logs = Archive::open(&options).await?;
 
         let inner = Arc::new(Inner {
             events: Events::new(Arc::clone(&options.clock)),
@@ -258,6 +261,7 @@ impl Engine {
             networks,
             shim_program,
             file_watch: FileWatch::new().map_err(|error| failed("cannot watch files", &error))?,
+            task_logs,
             users: Mutex::default(),
             fills: Fills::default(),
             teardowns: Teardowns::default(),

@@ -48,6 +48,7 @@ pub mod metrics;
 pub(crate) mod oom;
 pub mod shortage;
 pub mod stats;
+pub mod task_logs;
 pub mod usage;
 pub mod volume;
 

@@ -12,6 +12,7 @@ use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::container::instance::Container;
+use crate::container::record::Record;
 use crate::engine::Inner;
 use crate::stats::{self, TICK_NANOS};
 
@@ -95,19 +96,19 @@ pub(crate) async fn of_tasks(inner: &Arc<Inner>) -> Vec<(RunningTask, Usage)> {
     tasks
 }
 
-/// Names the task of a running container by Swarm's labels, which the containers of all releases have.
 pub(crate) fn running_task(container: &Arc<Container>) -> Option<RunningTask> {
     let record = container.record();
-    let task = record.internal.task?;
-    if !record.state.phase.has_process() {
-        return None;
-    }
+    task_of(&record).filter(|_| record.state.phase.has_process())
+}
 
+/// Names the task of a container by Swarm's labels, which the containers of all releases have.
+pub(crate) fn task_of(record: &Record) -> Option<RunningTask> {
+    let task = record.internal.task?;
     let label = |name: &str| record.config.labels.get(name);
     let slot = label("com.docker.swarm.task.name")?.rsplit('.').nth(1)?;
     Some(RunningTask {
         task,
-        container: container.id.clone(),
+        container: record.id.clone(),
         image: record.image.to_string(),
         service: label("com.docker.swarm.service.id")?.parse().ok()?,
         service_name: label("com.docker.swarm.service.name")?.clone(),

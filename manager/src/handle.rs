@@ -358,7 +358,11 @@ impl ManagerHandle {
 
     /// Returns the logs of tasks, one stream for each node. `options` selects the lines; its id and tasks
     /// are set by this function.
-    pub fn service_logs(&self, tasks: &[TaskId], options: &LogSubscription) -> Vec<NodeLogs> {
+    pub fn service_logs(
+        &self,
+        tasks: &[(TaskId, NodeId)],
+        options: &LogSubscription,
+    ) -> Vec<NodeLogs> {
         self.inner.service_logs(tasks, options)
     }
 

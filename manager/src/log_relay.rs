@@ -1,7 +1,7 @@
 //! Collects the logs of tasks on all nodes. The logs come from the managers that hold the sessions of
 //! these nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_kit::reason::describe;
@@ -28,16 +28,13 @@ impl Inner {
     /// tasks are set by this function.
     pub(crate) fn service_logs(
         self: &Arc<Self>,
-        tasks: &[TaskId],
+        tasks: &[(TaskId, NodeId)],
         options: &LogSubscription,
     ) -> Vec<NodeLogs> {
         let store = self.store();
         let mut by_node: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        for id in tasks {
-            // A task without a node has never run, so it has no logs. This is not an error.
-            if let Some(node) = store.task(*id).and_then(|task| task.node_id) {
-                by_node.entry(node).or_default().push(id.to_string());
-            }
+        for (task, node) in tasks {
+            by_node.entry(*node).or_default().push(task.to_string());
         }
 
         let mut logs = Vec::with_capacity(by_node.len());
@@ -115,13 +112,13 @@ async fn collect(
     let Some(member) = manager.and_then(|id| view.member(id).cloned()) else {
         return fail(NOT_CONNECTED, &subscription.task_ids).await;
     };
-    let mut open = subscription.task_ids.clone();
+    let mut open = BTreeSet::from_iter(subscription.task_ids.iter().cloned());
     let request = RelayLogsRequest {
         node_id: node.to_string(),
         subscription: Some(subscription.clone()),
     };
     if let Some(reason) = relay(&inner, &member, request, &sender, &mut open).await {
-        fail(&reason, &open).await;
+        fail(&reason, &Vec::from_iter(open)).await;
     }
 }
 
@@ -132,7 +129,7 @@ async fn relay(
     member: &RaftMember,
     request: RelayLogsRequest,
     sender: &mpsc::Sender<LogChunk>,
-    open: &mut Vec<String>,
+    open: &mut BTreeSet<String>,
 ) -> Option<String> {
     let failed = |status: &Status| Some(format!("cannot get the logs: {}", describe(status)));
     let mut client = match inner.peers.client(member.node_id, member.addr, Lane::Bulk) {
@@ -152,7 +149,7 @@ async fn relay(
         match chunk {
             Ok(Some(chunk)) => {
                 if chunk.end {
-                    open.retain(|task| *task != chunk.task_id);
+                    open.remove(&chunk.task_id);
                 }
                 if sender.send(chunk).await.is_err() {
                     return None;

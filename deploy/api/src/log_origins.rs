@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_manager_core::store::Store;
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 use tokio::time::Instant;
@@ -52,9 +52,21 @@ struct Origin {
     missed: Option<Instant>,
 }
 
+impl Origin {
+    const fn new(task: Arc<Task>) -> Self {
+        Self {
+            task,
+            is_named: false,
+            missed: None,
+        }
+    }
+}
+
 /// The tasks whose logs one client reads.
 pub(crate) struct Origins {
     known: BTreeMap<TaskId, Origin>,
+    /// The tasks that were deleted before the request. A slow client may take any time to reach their lines.
+    former: BTreeMap<TaskId, Origin>,
     named: NamedTasks,
 }
 
@@ -62,6 +74,7 @@ impl Origins {
     pub(crate) fn new(named: NamedTasks) -> Self {
         Self {
             known: BTreeMap::new(),
+            former: BTreeMap::new(),
             named,
         }
     }
@@ -69,11 +82,9 @@ impl Origins {
     /// Remembers the tasks that are read now, and forgets those that were deleted long ago.
     pub(crate) fn refresh(&mut self, store: &Store, read: impl Iterator<Item = TaskId>) {
         for task in read.filter_map(|id| store.task(id)) {
-            self.known.entry(task.id).or_insert_with(|| Origin {
-                task: Arc::clone(task),
-                is_named: false,
-                missed: None,
-            });
+            self.known
+                .entry(task.id)
+                .or_insert_with(|| Origin::new(Arc::clone(task)));
         }
         self.known.retain(|id, origin| {
             store.task(*id).is_some()
@@ -81,9 +92,24 @@ impl Origins {
         });
     }
 
+    /// Remembers those of the tasks that the store lacks, and returns their ids.
+    pub(crate) fn add_deleted(&mut self, store: &Store, tasks: Vec<Task>) -> Vec<TaskId> {
+        let deleted = tasks
+            .into_iter()
+            .filter(|task| store.task(task.id).is_none());
+        self.former = deleted
+            .map(|task| (task.id, Origin::new(task.into())))
+            .collect();
+        self.former.keys().copied().collect()
+    }
+
+    pub(crate) fn node(&self, id: TaskId) -> Option<NodeId> {
+        self.known.get(&id).or(self.former.get(&id))?.task.node_id
+    }
+
     /// Returns the task of a line that is about to be sent.
     pub(crate) fn name(&mut self, id: TaskId) -> Option<&Task> {
-        let origin = self.known.get_mut(&id)?;
+        let origin = self.known.get_mut(&id).or(self.former.get_mut(&id))?;
         if !std::mem::replace(&mut origin.is_named, true) {
             let task = Arc::clone(&origin.task);
             self.named.recent().push_back((Instant::now(), task));

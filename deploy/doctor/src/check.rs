@@ -97,7 +97,7 @@ checks! {
     DISK_FILLING = "disk-filling", Warning,
         "a disk is filling up";
     DEFAULT_LOGS = "default-logs", Note,
-        "the logs of containers have no size limit by default";
+        "the logs of plain containers have no size limit by default";
     IMAGE_PORT_TAKEN = "image-port-taken", Warning,
         "another program holds TCP port 7946, so the node sends no images and no volumes: if that is \
          dockerd, import its stacks, and run `docker swarm leave --force`";

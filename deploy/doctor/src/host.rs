@@ -55,6 +55,7 @@ pub struct Daemon {
     /// `None` means no limit.
     pub open_files_limit: Option<u64>,
     pub default_log: LogDriver,
+    pub has_log_budget: bool,
     pub sockets: Vec<PathBuf>,
     pub is_locked: bool,
     /// The reason why the node takes no part in its cluster; `None` if it does, or has no cluster.

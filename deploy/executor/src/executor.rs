@@ -9,7 +9,7 @@ use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{Dependencies, Executor, LogItem, LogItems, LogLine, LogOptions};
 use shoal_agent::volumes::VolumeDisk;
 use shoal_backup::Worker;
-use shoal_engine::container::{self, OutputKind, TaskContainer};
+use shoal_engine::container::{self, OutputKind};
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
@@ -20,7 +20,7 @@ use shoal_proxy::Proxy;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::storage::copies::EngineVolumes;
-use crate::task::{Shared, TaskController, stop_and_remove};
+use crate::task::{Shared, TaskController, container_of, stop_and_remove};
 
 /// The servers of the daemon that the cluster uses.
 #[derive(Debug, Clone)]
@@ -73,14 +73,6 @@ impl EngineExecutor {
             servers,
             volumes: Arc::new(volumes),
         }
-    }
-
-    fn task_container(&self, task: TaskId) -> Option<TaskContainer> {
-        self.shared
-            .engine
-            .list_task_containers()
-            .into_iter()
-            .find(|container| container.task == task)
     }
 }
 
@@ -175,7 +167,7 @@ impl Executor for EngineExecutor {
     }
 
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        match self.task_container(task) {
+        match container_of(&self.shared.engine, task) {
             Some(container) => stop_and_remove(&self.shared.engine, &container.id).await,
             None => Ok(()),
         }
@@ -186,10 +178,11 @@ impl Executor for EngineExecutor {
         let _ = self.servers.api.send(stream).await;
     }
 
+    fn log_start(&self, task: TaskId) -> Option<Timestamp> {
+        Some(self.shared.engine.task_logs().kept(task)?.began)
+    }
+
     async fn logs(&self, task: TaskId, options: LogOptions) -> Result<LogItems, Failure> {
-        let found = self
-            .task_container(task)
-            .ok_or_else(|| Failure::not_found(format!("no container for task {task}")))?;
         let instant = |instant: Timestamp| (instant != Timestamp::ZERO).then_some(instant);
         let options = container::LogOptions {
             stdout: options.stdout,
@@ -200,12 +193,7 @@ impl Executor for EngineExecutor {
             tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
             marks_end: options.follow,
         };
-        let lines = self
-            .shared
-            .engine
-            .containers()
-            .logs(&found.id, options)
-            .await?;
+        let lines = crate::storage::logs::open(&self.shared.engine, task, options).await?;
         let items = lines.map(|frame| {
             frame.map(|frame| match frame.is_end_mark() {
                 true => LogItem::CaughtUp,

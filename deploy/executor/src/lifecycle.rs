@@ -25,6 +25,7 @@ use crate::network::attachments::Attachments;
 use crate::network::probes;
 use crate::storage::copies::{self, EngineVolumes};
 use crate::storage::disk::{DiskWatch, MinFree};
+use crate::storage::logs;
 use crate::storage::transfer::Transfers;
 use crate::task::{Shared, open_requests, stop_and_remove};
 
@@ -80,6 +81,8 @@ pub fn start_agent(
         let disk = DiskWatch::new(engine.clone(), pulls, min_free);
         tracker.spawn(stop.clone().run_until_cancelled_owned(disk.run()));
     }
+    let sweeping = logs::run(engine.clone(), handle.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(sweeping));
     tracker.spawn(image_port::run(
         start.listen_ip,
         start.identity,
@@ -166,6 +169,10 @@ pub async fn remove_tasks(engine: &Engine, servers: &Servers) {
         }
     });
     join_all(removals).await;
+    let logs = engine.task_logs();
+    if let Err(failure) = logs.forget(logs.services()).await {
+        tracing::warn!(%failure, "cannot remove the logs of tasks");
+    }
     copies::release(&engine.volumes().store()).await;
     let nothing = ClusterNetworkState {
         node_id: NodeId::default(),

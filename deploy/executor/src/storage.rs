@@ -2,5 +2,6 @@
 
 pub(crate) mod copies;
 pub(crate) mod disk;
+pub(crate) mod logs;
 pub(crate) mod transfer;
 pub(crate) mod volumes;

@@ -67,6 +67,11 @@ async fn remove(engine: &Engine, id: &str) -> Result<(), Failure> {
     }
 }
 
+pub(crate) fn container_of(engine: &Engine, task: TaskId) -> Option<TaskContainer> {
+    let mut containers = engine.list_task_containers().into_iter();
+    containers.find(|container| container.task == task)
+}
+
 /// Removes the container of a task after its stop signal and its grace period.
 pub(crate) async fn stop_and_remove(engine: &Engine, id: &str) -> Result<(), Failure> {
     // If the stop fails, the removal kills the container.

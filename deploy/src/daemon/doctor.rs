@@ -17,6 +17,7 @@ use shoal_api::ExamineHost;
 use shoal_doctor::Validity;
 use shoal_doctor::host::{Daemon, Disk, Host, Obstacle};
 use shoal_engine::Engine;
+use shoal_engine::options::LogBudget;
 use shoal_executor::MinFree;
 use shoal_executor::Servers;
 use shoal_kit::clock::{Clock, SystemClock};
@@ -181,6 +182,7 @@ fn daemon(settings: &Settings, sockets: Vec<PathBuf>, node: &Node) -> Daemon {
             name: log.kind.clone(),
             options: log.config.clone(),
         },
+        has_log_budget: settings.engine.task_logs.budget != LogBudget::Off,
         sockets,
         is_locked: status.state == LocalNodeState::Locked,
         membership_fault,

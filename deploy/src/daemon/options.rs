@@ -20,6 +20,7 @@ mod merge;
 mod registry;
 mod resources;
 mod settings;
+mod task_logs;
 #[cfg(test)]
 mod tests;
 pub(super) mod users;

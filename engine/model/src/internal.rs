@@ -23,6 +23,9 @@ pub struct InternalOptions {
     pub task: Option<TaskId>,
     /// Labels for the executor's own use. `docker inspect` does not show them.
     pub task_labels: BTreeMap<String, String>,
+    /// Whether the container was created while its node had a budget for the logs of tasks. The engine sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_log_budget: bool,
 }
 
 /// A file that the engine places in the container, such as a secret.

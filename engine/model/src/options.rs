@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,7 @@ pub struct EngineOptions {
     pub containers: ContainerDefaults,
     /// Settings of the containers that run the steps of builds.
     pub build_steps: BuildStepOptions,
+    pub task_logs: TaskLogOptions,
     /// Generic resources that the node offers to tasks: quantity by kind, for example two GPUs.
     pub generic_resources: BTreeMap<String, i64>,
     /// Generic resources that the node offers by name. No kind has both a quantity and names.
@@ -336,6 +338,7 @@ impl Default for EngineOptions {
             local_networks: LocalNetworkOptions::default(),
             containers: ContainerDefaults::default(),
             build_steps: BuildStepOptions::default(),
+            task_logs: TaskLogOptions::default(),
             generic_resources: BTreeMap::new(),
             named_resources: BTreeMap::new(),
             plugin_folders: Vec::new(),
@@ -353,4 +356,31 @@ impl Default for EngineOptions {
 pub fn host_name() -> String {
     let machine = rustix::system::uname();
     machine.nodename().to_string_lossy().into_owned()
+}
+
+/// Limits for the logs of tasks that have no `max-size`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TaskLogOptions {
+    pub budget: LogBudget,
+    /// Time from the end of a task until its log is removed, if the container is gone by then.
+    pub retention: Duration,
+}
+
+/// The disk space that these logs share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogBudget {
+    /// The logs have no limit, and are removed with their containers.
+    Off,
+    /// A tenth of the disk, at most 5 GiB.
+    Default,
+    Bytes(u64),
+}
+
+impl Default for TaskLogOptions {
+    fn default() -> Self {
+        Self {
+            budget: LogBudget::Default,
+            retention: Duration::from_secs(7 * 24 * 60 * 60),
+        }
+    }
 }

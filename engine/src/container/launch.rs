@@ -149,6 +149,7 @@ pub(crate) fn prepare_disk(
             &record,
             &container.folder,
             &shoal_model::options::host_name(),
+            inner.task_logs.rotation(&record),
         )?,
         devices: vendor_devices(inner, &record)?,
         rootfs: Some(rootfs),

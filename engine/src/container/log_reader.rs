@@ -116,11 +116,17 @@ impl LogCursor {
     /// Creates a cursor that starts the given number of records before the end of the log.
     pub fn from_tail(path: &Path, format: LogFormat, records: usize) -> io::Result<Self> {
         let mut cursor = Self::from_start(path, format)?;
+        cursor.skip_to_tail(records)?;
+        Ok(cursor)
+    }
+
+    /// Skips all but the last records. Returns how many of them there are.
+    pub(crate) fn skip_to_tail(&mut self, records: usize) -> io::Result<usize> {
         let mut wanted = records;
-        for index in (0..cursor.files.len()).rev() {
-            let generation = &mut cursor.files[index];
+        for index in (0..self.files.len()).rev() {
+            let generation = &mut self.files[index];
             let file = generation.records()?;
-            let (offset, found) = match format {
+            let (offset, found) = match self.format {
                 LogFormat::JsonLines => tail_offset(file, wanted)?,
                 LogFormat::Local => local::tail_offset(file, wanted)?,
             };
@@ -129,12 +135,12 @@ impl LogCursor {
             if wanted == 0 {
                 // Drop the files before this one. The newest file always stays, even if `records`
                 // is 0, because new records will be appended to it.
-                cursor.files.drain(..index);
+                self.files.drain(..index);
                 break;
             }
         }
 
-        Ok(cursor)
+        Ok(records - wanted)
     }
 
     /// Creates a cursor at the position that `options.tail` selects.
@@ -350,7 +356,7 @@ fn frame_of(record: local::Record) -> LogFrame {
 /// Returns the record that stands for the lines that the writer has deleted before they were read.
 fn missing_lines(time: Timestamp) -> LogFrame {
     const TEXT: &str = "(lines are missing here: they were deleted before they could be read, because the \
-                        log grows too fast for max-size and max-file)\n";
+                        log grows too fast for its limit)\n";
     LogFrame {
         output: OutputKind::Stderr,
         time,

@@ -15,6 +15,7 @@ use shoal_proto::go_template::Template;
 use super::record::Record;
 use super::validate::logging::{Address, Driver, LogOptions};
 use crate::container::log_reader::LogFormat;
+use crate::task_logs::Budget;
 use shoal_runtime::logs::remote::Target;
 use shoal_runtime::logs::{fluentd, gelf, journald, syslog};
 use shoal_runtime::shim::config::{LogFile, LogSink};
@@ -54,8 +55,17 @@ pub(crate) fn readable(record: &Record, folder: &Path) -> Option<(PathBuf, LogFo
 
 /// Returns the log destination for the shim. Resolves the host name of a log service,
 /// which may take time. Blocks.
-pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<LogSink, Failure> {
-    let options = LogOptions::read(&record.host_config.log_config)?;
+pub(crate) fn sink(
+    record: &Record,
+    folder: &Path,
+    hostname: &str,
+    rotation: Option<Budget>,
+) -> Result<LogSink, Failure> {
+    let mut options = LogOptions::read(&record.host_config.log_config)?;
+    if let Some(budget) = rotation {
+        options.max_size_bytes = Some(budget.file_bytes());
+        options.max_file = budget.files();
+    }
     let mut attributes = attributes(record, &options)?;
     let buffer = options.buffer;
     let cache = options
@@ -397,7 +407,8 @@ mod tests {
                 ),
             ],
         );
-        let LogSink::JsonFile { attributes, .. } = sink(&subject, Path::new("/f"), "node").unwrap()
+        let LogSink::JsonFile { attributes, .. } =
+            sink(&subject, Path::new("/f"), "node", None).unwrap()
         else {
             panic!()
         };
@@ -417,7 +428,7 @@ mod tests {
     fn file_drivers_use_the_requested_buffer_mode() {
         let options = [("mode", "non-blocking"), ("max-buffer-size", "64k")];
         for kind in ["json-file", "local"] {
-            match sink(&subject(kind, &options), Path::new("/f"), "node").unwrap() {
+            match sink(&subject(kind, &options), Path::new("/f"), "node", None).unwrap() {
                 LogSink::JsonFile { buffer, .. } | LogSink::Local { buffer, .. } => {
                     assert_eq!(buffer, Buffer::Dropping { max_bytes: 65536 }, "{kind}");
                 }
@@ -437,6 +448,7 @@ mod tests {
                 &subject("json-file", &[(name, value)]),
                 Path::new("/f"),
                 "node",
+                None,
             )
             .unwrap_err();
             assert!(
@@ -462,7 +474,7 @@ mod tests {
         );
         let LogSink::Syslog {
             settings, cache, ..
-        } = sink(&with, Path::new("/f"), "node").unwrap()
+        } = sink(&with, Path::new("/f"), "node", None).unwrap()
         else {
             panic!()
         };

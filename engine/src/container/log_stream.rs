@@ -2,6 +2,7 @@
 //! exits, even if it is restarted. Compose and log collectors open another stream at each start.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::api::{LogFrame, LogOptions, LogStream};
 use super::file_watch::FolderWatch;
 use super::instance::{Container, Progress};
 use super::lifecycle::Phase;
-use super::log_reader::{self, Batch, LogCursor};
+use super::log_reader::{self, Batch, LogCursor, LogFormat};
 use super::log_source;
 use crate::engine::Inner;
 
@@ -33,11 +34,16 @@ struct Reader {
     left: Option<usize>,
     /// Whether the stream still has to contain an end mark.
     owes_end_mark: bool,
+    /// `None` if the container is gone.
+    writer: Option<Writer>,
+    inner: Arc<Inner>,
+}
+
+struct Writer {
     changes: Option<FolderWatch>,
     progress: watch::Receiver<Progress>,
     /// Number of exits before the run that the stream follows; `None` if the container was waiting for its restart.
     run: Option<u64>,
-    inner: Arc<Inner>,
     /// The container owns the sender of `progress`, and must live as long as the receiver.
     _container: Arc<Container>,
 }
@@ -76,42 +82,31 @@ pub(crate) async fn open(
         false => Err(std::io::ErrorKind::Unsupported.into()),
     };
 
-    let wanted = options.clone();
-    let file = path.clone();
-    let cursor = blocking(move || LogCursor::open(&file, format, &wanted)).await?;
+    let mut reader = Reader::open(inner, path.clone(), format, options).await?;
     // A deleted log would look like an empty one.
     if container.phase() == Phase::Removing && !path.exists() {
         return Err(Failure::conflict(
             "can not get logs from container which is dead or marked for removal",
         ));
     }
-    let reader = Reader {
-        owes_end_mark: options.follow && options.marks_end,
-        cursor: Some(cursor),
-        left: options.tail.filter(|_| !options.follow),
-        options,
-        attributes: log_source::journal_attributes(&container.record()),
-        ready: VecDeque::new(),
-        over: false,
+    reader.attributes = log_source::journal_attributes(&container.record());
+    reader.writer = Some(Writer {
         changes: changes.ok(),
         progress,
         run: (!is_between_runs).then_some(ends),
-        inner: Arc::clone(inner),
         _container: Arc::clone(container),
-    };
+    });
+    Ok(reader.into_stream())
+}
 
-    Ok(stream::unfold(reader, |mut reader| async move {
-        match reader.next().await {
-            Ok(Some(frame)) => Some((Ok(frame), reader)),
-            Ok(None) => None,
-            Err(failure) => {
-                reader.over = true;
-                reader.cursor = None;
-                Some((Err(failure), reader))
-            }
-        }
-    })
-    .boxed())
+/// Opens a JSON log whose container is gone.
+pub(crate) async fn open_closed(
+    inner: &Arc<Inner>,
+    path: PathBuf,
+    options: LogOptions,
+) -> Result<LogStream, Failure> {
+    let reader = Reader::open(inner, path, LogFormat::JsonLines, options).await?;
+    Ok(reader.into_stream())
 }
 
 async fn blocking<T: Send + 'static>(
@@ -121,6 +116,42 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Reader {
+    async fn open(
+        inner: &Arc<Inner>,
+        path: PathBuf,
+        format: LogFormat,
+        options: LogOptions,
+    ) -> Result<Self, Failure> {
+        let wanted = options.clone();
+        let cursor = blocking(move || LogCursor::open(&path, format, &wanted)).await?;
+        Ok(Self {
+            owes_end_mark: options.follow && options.marks_end,
+            cursor: Some(cursor),
+            left: options.tail.filter(|_| !options.follow),
+            options,
+            attributes: Vec::new(),
+            ready: VecDeque::new(),
+            over: false,
+            writer: None,
+            inner: Arc::clone(inner),
+        })
+    }
+
+    fn into_stream(self) -> LogStream {
+        let frames = stream::unfold(self, |mut reader| async move {
+            match reader.next().await {
+                Ok(Some(frame)) => Some((Ok(frame), reader)),
+                Ok(None) => None,
+                Err(failure) => {
+                    reader.over = true;
+                    reader.cursor = None;
+                    Some((Err(failure), reader))
+                }
+            }
+        });
+        frames.boxed()
+    }
+
     async fn next(&mut self) -> Result<Option<LogFrame>, Failure> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
@@ -131,10 +162,11 @@ impl Reader {
             }
             // Read the container's state before its log. If the container has exited before its log
             // is read, the log is complete.
-            let writing = {
-                let progress = self.progress.borrow_and_update();
-                !progress.removed && progress.phase.is_running() && self.run == Some(progress.ends)
-            };
+            let writing = self.writer.as_mut().is_some_and(|writer| {
+                let progress = writer.progress.borrow_and_update();
+                let is_same_run = writer.run == Some(progress.ends);
+                !progress.removed && progress.phase.is_running() && is_same_run
+            });
             let (batch, has_passed_start) = self.read().await?;
             self.take(batch.frames);
             if has_passed_start || batch.at_end {
@@ -203,8 +235,11 @@ impl Reader {
         let longest = self.until_left().map_or(LOOK_AGAIN, |left| {
             left.min(LOOK_AGAIN) + Duration::from_millis(1)
         });
+        let Some(writer) = &mut self.writer else {
+            return;
+        };
         let changed = async {
-            match &mut self.changes {
+            match &mut writer.changes {
                 Some(changes) => changes.changed().await,
                 None => std::future::pending().await,
             }
@@ -212,7 +247,7 @@ impl Reader {
 
         tokio::select! {
             () = changed => {}
-            _ = self.progress.changed() => {}
+            _ = writer.progress.changed() => {}
             () = tokio::time::sleep(longest) => {}
         }
     }

@@ -208,6 +208,8 @@ fn remove_from_disk(
             .map(|mount| mount.volume.clone())
             .collect()
     };
+    let record = container.record().clone();
+    inner.task_logs.keep(&record, &container.folder);
     if anonymous.is_empty() {
         remove_record(container)?;
         // The removal may have ended without waiting.

@@ -17,7 +17,7 @@ use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
-    ReportVolumesResponse, StreamChunk, WatchImagesRequest,
+    ReportVolumesResponse, ServiceIds, StreamChunk, WatchImagesRequest,
 };
 use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
@@ -304,6 +304,20 @@ impl DispatcherRpc for DispatcherService {
         let image = request.into_inner().image;
         let answer = self.0.registry_login(node, &image).await;
         answer.map(Response::new)
+    }
+
+    async fn find_removed(
+        &self,
+        request: Request<ServiceIds>,
+    ) -> Result<Response<ServiceIds>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        // An old state could lack a service that exists.
+        self.check_node(node).await?;
+        let store = self.0.store();
+        let mut services = request.into_inner();
+        let is_removed = |id: &String| id.parse().is_ok_and(|id| store.service(id).is_none());
+        services.ids.retain(is_removed);
+        Ok(Response::new(services))
     }
 
     async fn registry_access(

@@ -6,12 +6,19 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use shoal_kit::tls::{self, DialOptions};
+use shoal_manager_core::store::Store;
+use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::object::NodeState;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{LogChunk, LogSubscription};
 
 use crate::agents::{create, running, service};
 use crate::harness::{Agent, Cluster, eventually};
+
+fn placed(store: &Store, service: ServiceId) -> Vec<(TaskId, NodeId)> {
+    let tasks = store.tasks_of_service(service);
+    Vec::from_iter(tasks.map(|task| (task.id, task.node_id.unwrap())))
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_are_relayed_from_other_managers_and_partial_results_say_why() {
@@ -30,7 +37,7 @@ async fn logs_are_relayed_from_other_managers_and_partial_results_say_why() {
     let id = create(&cluster, service("web", 2)).await;
     running(&cluster, id, 2).await;
     let store = cluster.any().read().await.unwrap();
-    let tasks: Vec<_> = store.tasks_of_service(id).map(|task| task.id).collect();
+    let tasks = placed(&store, id);
     let options = LogSubscription {
         stdout: true,
         tail: -1,
@@ -96,7 +103,7 @@ async fn readers_that_stall_do_not_block_the_connection_of_a_node() {
     let id = create(&cluster, service("web", 1)).await;
     running(&cluster, id, 1).await;
     let store = cluster.any().read().await.unwrap();
-    let tasks: Vec<_> = store.tasks_of_service(id).map(|task| task.id).collect();
+    let tasks = placed(&store, id);
 
     // One subscription after the other, because the queue to the agent is short.
     let channel = tls::connect(&node, addr, DialOptions::default())

@@ -85,7 +85,7 @@ fn the_cures_make_a_cluster_healthy_and_lost_managers_are_named() -> anyhow::Res
     );
     lab.own_cli("m1", &create)?.ok()?;
 
-    let expected = "autolock backup manager-count path-not-checked service-limits service-logs \
+    let expected = "autolock backup manager-count path-not-checked service-limits \
                     service-password service-privileged service-socket service-volume";
     let found = await_checks(&lab, "m1", expected)?;
     ensure!(!format!("{found:?}").contains("hunter2"));

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
+use shoal_tests::command::run;
 use shoal_tests::follower::Follower;
+use shoal_tests::image;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
@@ -27,7 +29,7 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
     lab.load_image(&["m1", "m2", "w1"])?;
     let script =
         "n=0; while [ $n -lt 60 ]; do n=$((n+1)); echo line $n; sleep 0.05; done; exec sleep 1000";
-    let options = "--mode global -e SITE=north --log-driver json-file --log-opt env=SITE";
+    let options = "--mode global -e SITE=north --log-driver json-file --log-opt env=SITE --log-opt max-size=1m";
     lab.service("m1", "l", options, &["sh", "-c", script])?;
     converged(&lab, "m1", "l", "3/3")?;
     let logs = |flags: &str| lab.ok("m1", &format!("service logs --timestamps {flags} l"));
@@ -154,4 +156,72 @@ fn follow_deleted_tasks(lab: &Lab) -> anyhow::Result<()> {
     let tasks = tasks.replace('\n', " ");
     lab.ok("m1", &format!("inspect --type task {tasks}"))
         .map(drop)
+}
+
+/// Returns the KiB of the logs on a host, of present and of removed containers.
+fn logs_kib(lab: &Lab, host: &str) -> anyhow::Result<u64> {
+    let files = format!("find {}/{host}/data -name '*.log*'", lab.dir());
+    let script = format!("{files} -path '*/data/[cl]o[ng]*' -printf '%k\\n'");
+    let sizes = run("sh", &["-c", &script])?.out;
+    Ok(sizes.lines().flat_map(str::parse::<u64>).sum())
+}
+
+#[test]
+fn logs_outlive_their_tasks_within_a_budget_until_their_service_is_removed() -> anyhow::Result<()> {
+    let lab = Lab::up_with("log-budget", 1, 1, &["--daemon-argument=--log-budget=2m"])?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.ok("m1", "swarm update --task-history-limit 1")?;
+    let options = "--constraint node.role==worker -e V=0 --stop-signal KILL";
+    let program = ["sh", "-c", "echo version $V; exec sleep 1000"];
+    lab.service("m1", "quiet", options, &program)?;
+    converged(&lab, "m1", "quiet", "1/1")?;
+    let moved = "--constraint-rm node.role==worker --constraint-add node.role==manager";
+    for change in [moved, "--force", "--force"] {
+        let update = format!("service update --update-monitor 1ms --env-add V=1 {change} quiet");
+        lab.own_cli("m1", &update)?.ok()?;
+    }
+    lab.until_empty(&["w1"])?;
+    lab.shoal(&["kill", "w1"])?.ok()?;
+    lab.shoal(&["start", "w1"])?.ok()?;
+
+    // Three logs of 4 MB each on the worker. A plain container has no limit.
+    let noise = "yes $(printf %01000d 0) | head -n 4000; echo last; exec sleep 1000";
+    let options = "--constraint node.role==worker --replicas 3";
+    lab.service("m1", "noisy", options, &["sh", "-c", noise])?;
+    let plain = [
+        "run",
+        "-d",
+        "--name",
+        "plain",
+        image::NAME,
+        "sh",
+        "-c",
+        noise,
+    ];
+    lab.docker("m1", &plain)?.ok()?;
+    until(60, "the noisy logs keep their ends", || {
+        let lines = lab.ok("m1", "service logs --raw noisy")?;
+        ensure!(lines.matches("last").count() == 3);
+        let kib = logs_kib(&lab, "w1")?;
+        ensure!((1000..2100).contains(&kib), "{kib} KiB");
+        ensure!(lab.ok("m1", "logs plain")?.lines().count() == 4001);
+        Ok(())
+    })?;
+
+    let lines = lab.ok("m1", "service logs --no-task-ids quiet")?;
+    let words = lines.split_whitespace().collect::<Vec<_>>().join(" ");
+    let later = " quiet.1@m1 | version 1".repeat(3);
+    ensure!(words == format!("quiet.1@w1 | version 0{later}"), "{lines}");
+    for (option, expected) in [("--since 1h", 4), ("--since 0s", 0), ("--tail 3", 3)] {
+        let lines = lab.own_cli("m1", &format!("service logs {option} quiet"))?;
+        ensure!(lines.ok()?.lines().count() == expected, "{option}");
+    }
+
+    lab.ok("m1", "rm -f plain")?;
+    lab.ok("m1", "service rm quiet noisy")?;
+    until(90, "the logs are removed", || {
+        ensure!(logs_kib(&lab, "m1")? + logs_kib(&lab, "w1")? == 0);
+        Ok(())
+    })?;
+    lab.down()
 }

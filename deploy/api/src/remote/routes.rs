@@ -17,7 +17,7 @@ use crate::response::empty;
 use crate::router::{Router, route};
 use crate::routes::{advisories, exposure, signatures, software, usage};
 use crate::server::{Server, Transport, serve_connection};
-use crate::swarm::{backups, managers, volumes};
+use crate::swarm::{backups, logs, managers, volumes};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -47,6 +47,7 @@ fn router() -> Router<Context> {
         route!(POST "/backups/orders", Admin => backups::obey),
         route!(GET "/stats", Read => usage::measure_tasks),
         route!(GET "/usage", Read => usage::measure_node),
+        route!(GET "/services/{id}/ended-logs", ReadLogs => logs::ended::list),
         route!(GET "/services/{id}/usage", Read => usage::recall_service),
         route!(GET "/services/{id}/requests", Read => usage::recall_requests),
         route!(GET "/requests", Read => usage::count_requests),

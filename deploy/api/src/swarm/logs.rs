@@ -13,6 +13,7 @@
 //!   read.
 
 mod delay;
+pub(crate) mod ended;
 mod reader;
 mod reading;
 mod tail;

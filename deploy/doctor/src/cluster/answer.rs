@@ -21,6 +21,7 @@ pub struct Answer {
     /// The node's clock at the beginning and at the end of its checks.
     pub(super) clock: (Timestamp, Timestamp),
     pub(super) failed_dials: Vec<FailedDial>,
+    /// The default for tasks, in which the budget of the logs counts as a `max-size`.
     pub(super) default_log: LogDriver,
     pub(super) sockets: Vec<PathBuf>,
     pub(super) backup_age: Option<Duration>,
@@ -37,7 +38,11 @@ pub struct FailedDial {
 impl Answer {
     pub fn new(host: Host, failed_dials: Vec<FailedDial>, clock: (Timestamp, Timestamp)) -> Self {
         let findings = host.check();
-        let daemon = host.daemon.unwrap_or_default();
+        let mut daemon = host.daemon.unwrap_or_default();
+        if daemon.has_log_budget {
+            let size = daemon.default_log.options.entry("max-size".to_owned());
+            size.or_insert_with(|| "budget".to_owned());
+        }
         Self {
             name: host.name,
             findings,

@@ -80,6 +80,7 @@ pub(crate) fn create_request(
         attachments,
         task: Some(task.id),
         task_labels: resource_labels(task),
+        ..InternalOptions::default()
     };
     let mut request = CreateRequest {
         config,

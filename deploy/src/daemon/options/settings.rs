@@ -28,7 +28,7 @@ use super::host::{self, Guard, Listen};
 use super::registry::{Proxies, Registries};
 use super::users::{self, UserOptions};
 use super::value;
-use super::{advisories, backups, build_steps, builder};
+use super::{advisories, backups, build_steps, builder, task_logs};
 use crate::daemon::tls::TlsFiles;
 use crate::registry::RegistryConfig;
 
@@ -281,6 +281,10 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         local_networks: local_networks(reader)?,
         containers: containers(reader)?,
         build_steps: build_steps::read(reader.get("builder"))?,
+        task_logs: task_logs::read(
+            reader.text("log-budget").as_deref(),
+            reader.text("log-retention").as_deref(),
+        )?,
         live_restore: reader.switch("live-restore").unwrap_or(true),
         generic_resources,
         named_resources,

@@ -10,6 +10,7 @@ use shoal_kit::clock::Clock;
 use shoal_kit::merge::{Merge, Merged, Piece, until};
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
+use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::{mpsc, watch};
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use super::delay::Delay;
 use super::reading::Reading;
 use super::tail::Tail;
-use super::{Render, Source};
+use super::{Render, Source, ended};
 use crate::log_origins::Origins;
 use crate::stdcopy::{self, Channel};
 
@@ -83,8 +84,13 @@ impl Reader {
     }
 
     async fn read(&mut self) -> Result<(), ClientLeft> {
+        let mut deleted = Vec::new();
+        if let Source::Service(id) = self.source {
+            let found = ended::find(&self.manager, id, &self.wanted).await;
+            deleted = self.origins.add_deleted(&self.manager.local(), found);
+        }
         loop {
-            self.add_due_tasks();
+            self.add_due_tasks(&std::mem::take(&mut deleted));
             if self.merge.is_empty() {
                 if !self.goes_on() {
                     break;
@@ -113,9 +119,10 @@ impl Reader {
         self.wanted.follow && (self.reading.next().is_some() || has_more())
     }
 
-    fn add_due_tasks(&mut self) {
+    fn add_due_tasks(&mut self, deleted: &[TaskId]) {
         let store = self.manager.local();
-        let there = self.source.tasks(&store);
+        let mut there = self.source.tasks(&store);
+        there.extend(deleted.iter().map(|task| (*task, true)));
         let is_starting = self.wanted.follow && self.source.is_starting(&store);
         self.delay.set_starting(is_starting, Instant::now());
         self.origins
@@ -127,6 +134,8 @@ impl Reader {
                 tail,
                 ..self.wanted.clone()
             };
+            let placed = |task| Some((task, self.origins.node(task)?));
+            let tasks = Vec::from_iter(tasks.into_iter().filter_map(placed));
             for node in self.manager.service_logs(&tasks, &wanted) {
                 self.merge.add(node.map(piece).boxed(), self.clock.now().0);
             }
@@ -188,6 +197,10 @@ impl Reader {
             return None;
         }
         let store = self.manager.local();
+        // The log of a deleted task may expire at any time.
+        if task.is_some_and(|id| store.task(id).is_none()) && chunk.error.contains(NO_CONTAINER) {
+            return None;
+        }
         let gone = gone(&store, &chunk.task_id, &chunk.error);
         let has_nothing_wanted = |id| {
             store
