@@ -774,6 +774,7 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
         pid: state.pid,
         exit_code: (ended || !state.error.is_empty()).then_some(state.exit_code),
         oom_killed: state.oom_killed,
+        is_shortage: state.is_shortage,
         interrupted: state.interrupted,
         was_stopped: state.stopped_by_user,
         error: state.error.clone(),

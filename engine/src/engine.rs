@@ -32,6 +32,9 @@ use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
 use crate::task_logs::Archive;
+use crate::oom_score::OomScores;
+use crate::reserve::{self, Reserve};
+use crate::shortage;
 use crate::usage::{self, HostUsage, RunningTask, Usage};
 use crate::volume::{VolumeStore, VolumeStoreOptions};
 use shoal_build::{Builder, BuilderOptions, Worker};
@@ -42,7 +45,6 @@ use shoal_model::remap::IdMap;
 use shoal_model::{EngineInfo, EngineVersion, HostConfig};
 use shoal_network::{NetworkController, NetworkOptions};
 use shoal_registry::RegistryOptions;
-use shoal_runtime::cgroup::Cgroup;
 use shoal_runtime::shim::Warnings;
 use shoal_runtime::shim::client::ShimProgram;
 use shoal_runtime::user::ContainerUser;
@@ -92,6 +94,8 @@ pub(crate) struct Inner {
     pub(crate) fills: Fills,
     pub(crate) teardowns: Teardowns,
     pub(crate) metrics: Metrics,
+    pub(crate) reserve: Reserve,
+    pub(crate) shortages: shortage::History,
     /// Cancelled when the engine stops all containers, so that no restart policy starts a container
     /// again.
     pub(crate) ending: CancellationToken,
@@ -211,8 +215,10 @@ impl Engine {
     /// A folder cannot be created or read, or another engine uses the data root.
     pub async fn open(mut options: EngineOptions) -> Result<Self, Failure> {
         defaults::check(&options)?;
+        reserve::check(&options)?;
         defaults::warn_of_start(&options.containers);
         raise_descriptor_limit();
+        OomScores::read();
         let made = tokio::task::spawn_blocking(move || {
             let lock = prepare_roots(&mut options)?;
             let id = engine_id(&options)?;
@@ -266,6 +272,8 @@ impl Engine {
             fills: Fills::default(),
             teardowns: Teardowns::default(),
             metrics: Metrics::default(),
+            reserve: Reserve::open(&options),
+            shortages: shortage::History::open(&options.exec_root),
             ending: CancellationToken::new(),
             boots: TaskTracker::new(),
             cluster: Cluster::new(options.joins_cluster),
@@ -287,6 +295,7 @@ impl Engine {
         start_background_tasks(&inner)?;
         restore::restore(&inner).await?;
         inner.images.reserve_space();
+        inner.tasks.spawn(reserve::keep(Arc::clone(&inner)));
         Ok(Self { inner })
     }
 
@@ -333,10 +342,9 @@ impl Engine {
             crate::container::files::remove(&self.inner.files_folder(&container.id));
         }
         self.inner.networks.purge().await?;
+        reserve::withdraw(&self.inner);
         // Remove the parent cgroup only if it is empty, because another engine may use it as well.
-        if let Ok(parent) = Cgroup::open(&crate::container::cgroup_parent::path(
-            &self.inner.options.cgroup_parent,
-        )) {
+        if let Some(parent) = reserve::parent(&self.inner) {
             parent.remove_if_empty();
         }
         Ok(())
@@ -369,6 +377,7 @@ impl Engine {
     pub fn check(options: &EngineOptions) -> Result<(), Failure> {
         shoal_network::check_default_bridge(options.bip, &options.local_networks)?;
         defaults::check(options)?;
+        reserve::check(options)?;
         defaults::check_start(&options.containers)
     }
 
@@ -662,6 +671,11 @@ fn engine_id(options: &EngineOptions) -> Result<String, Failure> {
         && !id.trim().is_empty()
     {
         return Ok(id.trim().to_owned());
+    }
+    // A data root whose id is merely damaged is not new.
+    if !path.exists() {
+        reserve::mark_as_new(&options.data_root)
+            .map_err(|error| failed("cannot set up the data root", &error))?;
     }
     let mut bytes = [0; 16];
     Entropy::from_system().fill(&mut bytes);

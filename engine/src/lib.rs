@@ -46,6 +46,8 @@ pub mod health;
 pub(crate) mod hold;
 pub mod metrics;
 pub(crate) mod oom;
+pub mod oom_score;
+pub mod reserve;
 pub mod shortage;
 pub mod stats;
 pub mod task_logs;

@@ -1,5 +1,5 @@
-//! Events for processes that the kernel kills because a container has reached its memory limit. The
-//! container's first process need not be among them.
+//! Events for processes that the kernel kills for lack of memory. The container's first process need not be among
+//! them.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use std::time::Duration;
 use shoal_runtime::cgroup::Cgroup;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
 
+use crate::Engine;
 use crate::container::cgroup;
 use crate::container::instance::Container;
 use crate::container::tell;
@@ -20,6 +22,24 @@ const KILL_LOOKS: u32 = 50;
 
 /// Pause before the number is read again.
 const KILL_PAUSE: Duration = Duration::from_millis(20);
+
+impl Engine {
+    /// Returns the growing number of a container's processes that have died at its own memory limit since the daemon's
+    /// start; `None` if the container does not exist.
+    pub fn kills_at_limit(&self, id: &str) -> Option<watch::Receiver<u64>> {
+        let container = self.inner().containers.get(id)?;
+        Some(container.kills_at_limit.subscribe())
+    }
+}
+
+/// Begins to watch a container that an earlier daemon has started. The times of its kills so far are unknown.
+pub(crate) fn resume(inner: &Arc<Inner>, container: &Arc<Container>) {
+    if let Ok(cgroup) = Cgroup::open(&cgroup::path(inner, container)) {
+        let known = cgroup.oom_kills().count;
+        container.oom_told.store(known, Ordering::Relaxed);
+    }
+    watch(inner, container);
+}
 
 /// Begins to watch a running container.
 #[expect(
@@ -48,8 +68,6 @@ pub(crate) fn watch(inner: &Arc<Inner>, container: &Arc<Container>) {
             return;
         }
     };
-    let known = cgroup.oom_kills();
-    container.oom_told.store(known, Ordering::Relaxed);
 
     let (inner, container) = (Arc::clone(inner), Arc::clone(container));
     let tracker = inner.tasks.clone();
@@ -57,7 +75,7 @@ pub(crate) fn watch(inner: &Arc<Inner>, container: &Arc<Container>) {
         tokio::select! {
             () = inner.stopping.cancelled() => {}
             () = container.ended() => {}
-            () = tell_kills(&inner, &container, (&notifier, interest), &cgroup, known) => {}
+            () = tell_kills(&inner, &container, (&notifier, interest), &cgroup) => {}
         }
     });
 }
@@ -68,26 +86,51 @@ async fn tell_kills(
     container: &Container,
     (notifier, interest): (&AsyncFd<OwnedFd>, Interest),
     cgroup: &Cgroup,
-    mut known: u64,
 ) {
+    tell_new_kills(inner, container, cgroup);
     while let Ok(mut ready) = notifier.ready(interest).await {
         // Reading the notifier makes it wait for the next change.
         let _ = rustix::io::pread(notifier.get_ref(), &mut [0; 512], 0)
             .or_else(|_| rustix::io::read(notifier.get_ref(), &mut [0; 8]));
         ready.clear_ready();
         // With cgroup v1, the kernel notifies first and kills afterwards.
-        let mut kills = cgroup.oom_kills();
         for _ in 0..KILL_LOOKS {
-            if kills > known {
+            if tell_new_kills(inner, container, cgroup) {
                 break;
             }
             tokio::time::sleep(KILL_PAUSE).await;
-            kills = cgroup.oom_kills();
         }
-        for _ in known..kills {
-            container.oom_told.fetch_add(1, Ordering::Relaxed);
-            tell(inner, container, "oom", &[]);
-        }
-        known = kills.max(known);
     }
+}
+
+/// Looks for kills in all running containers. With cgroup v1, the kernel does not announce those for which the whole
+/// machine has run out of memory.
+pub(crate) fn survey(inner: &Arc<Inner>) {
+    for container in inner.containers.all() {
+        if container.phase().has_process()
+            && let Ok(cgroup) = Cgroup::open(&cgroup::path(inner, &container))
+        {
+            tell_new_kills(inner, &container, &cgroup);
+        }
+    }
+}
+
+/// Returns whether there were new kills.
+fn tell_new_kills(inner: &Arc<Inner>, container: &Container, cgroup: &Cgroup) -> bool {
+    let kills = cgroup.oom_kills();
+    let told = container.oom_told.fetch_max(kills.count, Ordering::Relaxed);
+    let new = kills.count.saturating_sub(told);
+    if new == 0 {
+        return false;
+    }
+
+    if kills.is_shortage {
+        inner.shortages.note_kill(inner.now());
+    } else {
+        container.kills_at_limit.send_modify(|count| *count += new);
+    }
+    for _ in 0..new {
+        tell(inner, container, "oom", &[]);
+    }
+    true
 }

@@ -128,9 +128,15 @@ pub trait WorkerContainer: Debug + Send + Sync {
 pub trait WorkerProcess: Debug + Send + Sync {
     /// Waits for the end of the process and of its output. Returns the exit status.
     fn wait(&self) -> BoxFuture<'_, Result<i32, Failure>>;
-    /// Returns whether the kernel killed a process of the container because of its memory limit. Known
-    /// after [`Self::wait`].
-    fn was_out_of_memory(&self) -> bool;
+    /// Returns `None` unless the process has ended, and the kernel has killed it or a child for lack of memory.
+    fn lack_of_memory(&self) -> Option<LackOfMemory>;
     fn signal<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>>;
     fn resize(&self, rows: u32, columns: u32) -> BoxFuture<'_, Result<(), Failure>>;
+}
+
+/// The memory that has run out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LackOfMemory {
+    OfStep,
+    OfMachine,
 }

@@ -23,6 +23,8 @@ pub struct EngineOptions {
     pub exec_root: PathBuf,
     /// Cgroup that contains the cgroups of all containers.
     pub cgroup_parent: String,
+    /// `None` leaves the choice to the data root: new ones have the usual reserve, and older ones none.
+    pub host_reserve: Option<HostReserve>,
     /// ID map of the containers' user namespaces (`--userns-remap`). If set, `data_root` must not
     /// be used with any other map. `None` lets containers share the user namespace of the host.
     pub remap: Option<IdMap>,
@@ -71,6 +73,15 @@ pub struct EngineOptions {
     /// Version that `docker version` shows.
     pub version: String,
     pub clock: Arc<dyn Clock>,
+}
+
+/// The memory that containers leave to the host. With any memory, the host also keeps some processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostReserve {
+    Off,
+    /// A share that follows from the machine's size.
+    Auto,
+    Bytes(u64),
 }
 
 /// The cases in which a bind mount of Docker's socket or data gets the engine's own.
@@ -326,6 +337,7 @@ impl Default for EngineOptions {
             data_root: PathBuf::from("/var/lib/shoal"),
             exec_root: PathBuf::from("/run/shoal"),
             cgroup_parent: "/shoal".to_owned(),
+            host_reserve: None,
             remap: None,
             labels: BTreeMap::new(),
             default_runtime: BUILTIN_RUNTIME.to_owned(),

@@ -23,7 +23,7 @@ use shoal_engine_sys::process::{self, DEFAULT_PATH, Ended, Fork, SingleThread};
 
 use crate::bundle::SpecPart;
 use crate::cancellation::{Cancellation, Waited, wait_for, wait_unless_cancelled};
-use crate::cgroup::Cgroup;
+use crate::cgroup::{Cgroup, OomKills};
 use crate::creator::{self, pipe};
 use crate::criu;
 use crate::hooks::LastHook;
@@ -351,8 +351,8 @@ impl Runtime for Binary {
             .run(&["kill", "--all", &self.config.id, &signal.to_string()])
     }
 
-    fn oom_kills(&self) -> u64 {
-        Cgroup::open(&self.config.cgroup).map_or(0, |cgroup| cgroup.oom_kills())
+    fn oom_kills(&self) -> OomKills {
+        Cgroup::open(&self.config.cgroup).map_or(OomKills::default(), |cgroup| cgroup.oom_kills())
     }
 
     /// Kills the container's processes and removes its cgroup. Does not run the runtime binary,

@@ -37,7 +37,7 @@ pub(super) use child::enter_cgroup;
 
 use crate::bundle::SpecPart;
 use crate::cancellation::Cancellation;
-use crate::cgroup::Cgroup;
+use crate::cgroup::{Cgroup, OomKills};
 use crate::creator::{self, Message, Messages, pipe};
 use crate::hooks::{HostHooks, LastHook};
 use crate::launch::read_report;
@@ -201,8 +201,9 @@ impl Runtime for Builtin {
         Ok(())
     }
 
-    fn oom_kills(&self) -> u64 {
-        self.cgroup().map_or(0, |cgroup| cgroup.oom_kills())
+    fn oom_kills(&self) -> OomKills {
+        self.cgroup()
+            .map_or(OomKills::default(), |cgroup| cgroup.oom_kills())
     }
 
     fn delete(&mut self) -> Result<(), RuntimeFailure> {

@@ -28,12 +28,11 @@ pub(crate) const INIT_ANNOTATION: &str = "io.shoal.init";
 ///
 /// # Errors
 /// Fails if the specification contains a seccomp profile that was not compiled, if this process
-/// lacks the rights for a resource limit or the OOM score, or if a file cannot be written.
+/// lacks the rights for a resource limit, or if a file cannot be written.
 pub(crate) fn write(dir: &Path, config: &ShimConfig, built: BuiltSpec) -> Result<(), ShimError> {
     let BuiltSpec { mut spec, filter } = built;
     if let Some(process) = spec.process() {
         check_rlimits(process)?;
-        check_oom_score(process)?;
     }
 
     let path = dir.join(SPEC_FILE);
@@ -114,25 +113,6 @@ fn check_rlimits(process: &Process) -> Result<(), ShimError> {
                 rlimit.hard()
             )));
         }
-    }
-    Ok(())
-}
-
-/// Checks whether this process may set the OOM score adjustment of `process`. Only a privileged
-/// process may set a value below its own.
-fn check_oom_score(process: &Process) -> Result<(), ShimError> {
-    let Some(wanted) = process.oom_score_adj() else {
-        return Ok(());
-    };
-    let own = std::fs::read_to_string("/proc/self/oom_score_adj")
-        .ok()
-        .and_then(|text| text.trim().parse().ok());
-    let own: i32 = own.unwrap_or(0);
-    if wanted < own && !has_sys_resource() {
-        return Err(refuse(&format!(
-            "oom_score_adj: {wanted} is below this daemon's own {own}, and lowering it needs \
-             CAP_SYS_RESOURCE"
-        )));
     }
     Ok(())
 }

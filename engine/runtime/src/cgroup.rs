@@ -7,6 +7,7 @@
 //! - Each limit becomes a list of settings (a file name and a value). Creation and update write the
 //!   same list, and tests compare the list without touching the kernel.
 
+pub mod bounds;
 pub mod create;
 pub mod device_filter;
 pub mod limits;
@@ -14,4 +15,4 @@ pub mod settings;
 pub mod tree;
 
 pub use settings::update;
-pub use tree::Cgroup;
+pub use tree::{Cgroup, OomKills};

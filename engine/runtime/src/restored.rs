@@ -19,6 +19,7 @@ use shoal_engine_sys::{namespace, signal};
 use crate::builtin::{Builtin, enter_cgroup};
 use crate::bundle::{SpecPart, read_spec};
 use crate::cancellation::{Cancellation, Waited, start_cancelled, wait_for};
+use crate::cgroup::OomKills;
 use crate::creator::{self, pipe};
 use crate::criu::{self, ExternalResources};
 use crate::hooks::LastHook;
@@ -200,7 +201,7 @@ impl Runtime for Restored {
         self.runtime.signal_all(signal)
     }
 
-    fn oom_kills(&self) -> u64 {
+    fn oom_kills(&self) -> OomKills {
         self.runtime.oom_kills()
     }
 

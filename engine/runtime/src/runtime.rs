@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::binary::{Binary, BinaryExec};
 use crate::builtin::Builtin;
 use crate::cancellation::Cancellation;
+use crate::cgroup::OomKills;
 use crate::exec::BuiltinExec;
 use crate::hooks::LastHook;
 use crate::restored::Restored;
@@ -61,10 +62,9 @@ pub(crate) trait Runtime: std::fmt::Debug {
         ))
     }
 
-    /// Returns how many processes of the container the kernel has killed because of the memory
-    /// limit.
-    fn oom_kills(&self) -> u64 {
-        0
+    /// Returns the processes of the container that the kernel has killed for lack of memory.
+    fn oom_kills(&self) -> OomKills {
+        OomKills::default()
     }
 
     /// Kills the remaining processes of the container and removes its cgroup.

@@ -207,7 +207,7 @@ impl Shared {
         }
 
         let ending = self.early_end();
-        let process = StepProcess::watch(&self.inner.tasks, shim, streams, ending, async {});
+        let process = StepProcess::watch(&self.inner, shim, streams, ending, async {});
         if let Some(main) = &mut held.main {
             main.process = Some(process.clone());
         }
@@ -256,6 +256,7 @@ impl Shared {
             Shim::spawn_unless(&inner.shim_program, &folder, &config, built, &self.ending);
         let (connected, shim) = tokio::join!(self.connect(&record), spawned);
         let shim = shim.map_err(|error| start_failure(&error))?;
+        inner.reserve.review();
         let folder = disk::folder(inner, &self.id);
         let filled = connected.and_then(|()| files::fill_folder(inner, &record, &folder));
         if let Err(failure) = filled {
@@ -332,13 +333,7 @@ impl Shared {
         let ending = self.early_end();
         let owner = Arc::clone(inner);
         let clean_up = async move { remove::remove_folder_soon(&owner, folder).await };
-        Ok(StepProcess::watch(
-            &inner.tasks,
-            shim,
-            streams,
-            ending,
-            clean_up,
-        ))
+        Ok(StepProcess::watch(inner, shim, streams, ending, clean_up))
     }
 
     /// Ends all processes, and returns the changed files of a mount.

@@ -12,9 +12,12 @@ use crate::cdi;
 use crate::container::lifecycle::State;
 use crate::container::record::Record;
 use crate::container::{defaults, network, validate};
+use crate::oom_score::OomScores;
 
 /// Host name of steps that choose none. It is the same for all, so that equal steps leave equal files.
 const HOSTNAME: &str = "buildkitsandbox";
+/// A quarter of the weight of other containers, so that a build does not slow down the services beside it.
+const CPU_SHARES: i64 = 256;
 
 /// Returns the record for a step without its command and its mounts.
 ///
@@ -111,6 +114,7 @@ fn host_config(options: &BuildStepOptions, request: &ContainerRequest) -> HostCo
             config: Default::default(),
         },
         init: Some(false),
+        oom_score_adj: OomScores::read().of_build_step(),
         ..HostConfig::default()
     };
     limit(
@@ -137,7 +141,10 @@ fn limit(host: &mut HostConfig, options: &BuildStepOptions, asked: pb::LinuxReso
     if options.memory_bytes == 0 {
         host.memory_swap = asked.memory_swap;
     }
-    host.cpu_shares = i64::try_from(asked.cpu_shares).unwrap_or(i64::MAX);
+    host.cpu_shares = match asked.cpu_shares {
+        0 => CPU_SHARES,
+        given => i64::try_from(given).unwrap_or(i64::MAX),
+    };
     host.cpuset_cpus = asked.cpuset_cpus;
     host.cpuset_mems = asked.cpuset_mems;
 
@@ -217,6 +224,17 @@ mod tests {
         assert_eq!(limits(0, 0), (1 << 30, 2_000_000_000));
         assert_eq!(limits(8 << 30, 800_000), (1 << 30, 2_000_000_000));
         assert_eq!(limits(1 << 29, 50_000), (1 << 29, 500_000_000));
+    }
+
+    #[test]
+    fn a_step_yields_memory_and_processors_to_other_containers() {
+        let mut request = ContainerRequest::default();
+        let host = host_config(&BuildStepOptions::default(), &request);
+        assert!(host.oom_score_adj >= 500 && host.cpu_shares == 256);
+
+        request.resources.get_or_insert_default().cpu_shares = 2048;
+        let host = host_config(&BuildStepOptions::default(), &request);
+        assert_eq!(host.cpu_shares, 2048);
     }
 
     #[test]

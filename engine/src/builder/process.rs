@@ -1,19 +1,20 @@
 //! A process in the container of a build step, and its streams.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use shoal_build::worker::{ProcessRequest, WorkerProcess};
+use shoal_build::worker::{LackOfMemory, ProcessRequest, WorkerProcess};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_runtime::shim::client::{AttachEvent, AttachInput, AttachOptions, AttachOutput};
 use shoal_runtime::shim::client::{Attachment, Shim, ShimError};
 use shoal_runtime::shim::config::ExitRecord;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio_util::task::TaskTracker;
 
 use crate::container::signal;
+use crate::engine::Inner;
 
 /// Size in bytes of the pieces in which a process gets its input.
 const INPUT_PIECE: usize = 32 * 1024;
@@ -56,7 +57,7 @@ impl StepProcess {
     /// Passes the streams of a started process on until it ends, or until `removed` gives the reason
     /// for an early end. `then` runs after the end.
     pub(super) fn watch(
-        tasks: &TaskTracker,
+        inner: &Arc<Inner>,
         shim: Shim,
         streams: Streams,
         removed: impl Future<Output = Failure> + Send + 'static,
@@ -64,11 +65,15 @@ impl StepProcess {
     ) -> Self {
         let (ended, ending) = watch::channel(None);
         let of_shim = shim.clone();
-        tasks.spawn(async move {
+        let of_task = Arc::clone(inner);
+        inner.tasks.spawn(async move {
             let exit = tokio::select! {
                 reason = removed => Err(reason),
                 exit = forward(&of_shim, streams) => exit,
             };
+            if exit.as_ref().is_ok_and(|exit| exit.is_shortage) {
+                of_task.shortages.note_kill(of_task.now());
+            }
             ended.send_replace(Some(exit));
             then.await;
         });
@@ -159,8 +164,12 @@ impl WorkerProcess for StepProcess {
         .boxed()
     }
 
-    fn was_out_of_memory(&self) -> bool {
-        matches!(&*self.ending.borrow(), Some(Ok(exit)) if exit.oom_killed)
+    fn lack_of_memory(&self) -> Option<LackOfMemory> {
+        match &*self.ending.borrow() {
+            Some(Ok(exit)) if exit.is_shortage => Some(LackOfMemory::OfMachine),
+            Some(Ok(exit)) if exit.oom_killed => Some(LackOfMemory::OfStep),
+            _ => None,
+        }
     }
 
     fn signal<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>> {

@@ -262,6 +262,8 @@ pub struct TaskContainer {
     pub exit_code: Option<i32>,
     /// Whether the kernel killed the container because it ran out of memory.
     pub oom_killed: bool,
+    /// Whether the node lacked that memory, and not the container.
+    pub is_shortage: bool,
     /// Whether the container ended together with the daemon or the machine.
     pub interrupted: bool,
     /// Whether a user or the executor has asked the container to stop.

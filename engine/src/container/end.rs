@@ -45,6 +45,7 @@ pub(crate) fn lost(inner: &Arc<Inner>) -> ExitRecord {
         signal: None,
         oom_killed: false,
         oom_kills: 0,
+        is_shortage: false,
         finished_at: inner.now(),
         error: Some("the shim was lost".to_owned()),
     }
@@ -64,14 +65,19 @@ pub(crate) async fn ended(inner: &Arc<Inner>, container: &Arc<Container>, exit: 
 
     let kills = exit.oom_kills.max(u64::from(exit.oom_killed));
     container.oom_kills.store(kills, Ordering::Relaxed);
+    if exit.is_shortage && kills > container.oom_told.load(Ordering::Relaxed) {
+        inner.shortages.note_kill(exit.finished_at);
+    }
     let input = Input::Ended {
         exit_code: exit.code,
         oom_killed: exit.oom_killed,
+        is_shortage: exit.is_shortage,
         at: exit.finished_at,
     };
     if let Err(refusal) = transition::apply(inner, container, input).await {
         tracing::warn!(container = %container.id, %refusal, "ignoring an unexpected exit");
     }
+    inner.reserve.review();
 }
 
 /// Releases the resources of a run whose process has exited: health checks, execs, shim, network

@@ -83,6 +83,8 @@ pub(crate) struct Container {
     pub(crate) oom_told: AtomicU64,
     /// Number of processes that the kernel killed in a run that has ended.
     pub(crate) oom_kills: AtomicU64,
+    /// Number of processes that this daemon has seen die at the container's own memory limit, in all runs.
+    pub(crate) kills_at_limit: watch::Sender<u64>,
     /// Whether the container's files are known to equal those of its image: this daemon has created the
     /// container, and has neither started it nor copied files into it.
     pub(crate) is_pristine: AtomicBool,
@@ -174,6 +176,7 @@ impl Container {
             holds: Holds::default(),
             oom_told: AtomicU64::new(0),
             oom_kills: AtomicU64::new(0),
+            kills_at_limit: watch::Sender::new(0),
             is_pristine: AtomicBool::new(false),
             boots: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),

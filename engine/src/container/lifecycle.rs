@@ -84,8 +84,11 @@ pub struct State {
     pub pid: u32,
     /// Exit status of the last run, or of the last failed start.
     pub exit_code: i32,
-    /// Whether the kernel killed a process of the last run because of the memory limit.
+    /// Whether the kernel killed a process of the last run for lack of memory.
     pub oom_killed: bool,
+    /// Whether the node lacked that memory, and not the container.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_shortage: bool,
     /// Error of the last failed start or removal; empty if there was none.
     pub error: String,
     /// Time of the last start.
@@ -146,6 +149,7 @@ pub enum Input {
     Ended {
         exit_code: i32,
         oom_killed: bool,
+        is_shortage: bool,
         at: Timestamp,
     },
     /// The removal of the container begins.
@@ -354,9 +358,14 @@ pub fn step(
             Input::Ended {
                 exit_code,
                 oom_killed,
+                is_shortage,
                 at,
             },
-        ) => ended(&mut next, context, exit_code, oom_killed, at),
+        ) => {
+            next.oom_killed = oom_killed;
+            next.is_shortage = is_shortage;
+            ended(&mut next, context, exit_code, at)
+        }
         (phase, Input::RemovalBegun { with_volumes }) if !phase.has_process() => {
             removal_begun(&mut next, with_volumes)
         }
@@ -381,6 +390,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     next.started_at = at;
     next.exit_code = 0;
     next.oom_killed = false;
+    next.is_shortage = false;
     next.stopped_by_user = false;
     next.interrupted = false;
     next.rejoins_network = false;
@@ -467,17 +477,10 @@ fn plan_counted_restart(
     Some(delay)
 }
 
-fn ended(
-    next: &mut State,
-    context: Context<'_>,
-    exit_code: i32,
-    oom_killed: bool,
-    at: Timestamp,
-) -> Commands {
+fn ended(next: &mut State, context: Context<'_>, exit_code: i32, at: Timestamp) -> Commands {
     let notify = Command::NotifyWaiters { run_ended: true };
     next.pid = 0;
     next.exit_code = exit_code;
-    next.oom_killed = oom_killed;
     next.finished_at = at;
 
     if let Some(delay) = plan_restart_after_exit(next, context) {

@@ -418,7 +418,7 @@ async fn adopt_running(
 
     end::watch(inner, container, shim.clone());
     health::resume(inner, container);
-    crate::oom::watch(inner, container);
+    crate::oom::resume(inner, container);
 
     // A commit ends with its daemon.
     let is_abandoned = container.record().paused_for_commit;

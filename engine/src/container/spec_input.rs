@@ -13,6 +13,7 @@ use super::record::{MountKind, Record};
 use super::security::Security;
 use crate::apparmor;
 use crate::engine::Inner;
+use crate::oom_score::OomScores;
 use shoal_model::remap::IdMap;
 use shoal_model::{HostConfig, ThrottleDevice};
 use shoal_network::Sandbox;
@@ -99,7 +100,7 @@ pub(crate) fn describe(
             .map(super::defaults::ulimit_input)
             .collect(),
         sysctls: host.sysctls.clone().unwrap_or_default(),
-        oom_score_adj: oom_score(host.oom_score_adj),
+        oom_score_adj: OomScores::read().at_start(host.oom_score_adj),
         devices: host
             .devices
             .iter()
@@ -179,19 +180,6 @@ fn init_program(inner: &Arc<Inner>, host: &HostConfig) -> Result<Option<PathBuf>
             INIT_PROGRAMS.join(", ")
         ))
     })
-}
-
-/// Returns the OOM score adjustment to set; `None` leaves the inherited value. If the request
-/// contains no adjustment and the daemon's own value is negative, the result is 0, so that the
-/// container does not inherit the daemon's protection from the OOM killer.
-fn oom_score(asked: i64) -> Option<i32> {
-    let own = std::fs::read_to_string("/proc/self/oom_score_adj")
-        .ok()
-        .and_then(|text| text.trim().parse::<i32>().ok());
-    match i32::try_from(asked) {
-        Ok(0) | Err(_) => own.filter(|own| *own < 0).map(|_| 0),
-        Ok(asked) => Some(asked),
-    }
 }
 
 /// Returns the process id of another container whose namespace is to be shared. `what` names the

@@ -299,6 +299,7 @@ async fn started(
         tracing::error!(container = %container.id, %refusal, "cannot record the start");
     }
     crate::oom::watch(inner, container);
+    inner.reserve.review();
     for sidecar in left_behind {
         sidecars::restart(inner, sidecar);
     }

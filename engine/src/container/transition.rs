@@ -119,6 +119,7 @@ mod tests {
             let ended = Input::Ended {
                 exit_code: 0,
                 oom_killed: false,
+                is_shortage: false,
                 at,
             };
             let (_, commands) = container.step(ended, || Period::Serving).unwrap();

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use shoal_build::operation::exec::cache_mounts::{CacheMountRequest, Sharing};
 use shoal_build::tree::Lease;
 use shoal_build::worker::{
-    ContainerMount, ContainerRequest, MountSource, ProcessRequest, Worker, WorkerContainer,
+    ContainerMount, ContainerRequest, LackOfMemory, MountSource, ProcessRequest, Worker,
+    WorkerContainer,
 };
 use shoal_build::{Folder, Tree};
 use shoal_buildkit::pb;
@@ -341,7 +342,7 @@ pub(crate) async fn failures_of_steps_have_reasons(host: Host) -> Host {
     let (greedy, _output) = process("exec dd if=/dev/zero of=/dev/null bs=200M count=1");
     let greedy = container.start(greedy).await.unwrap();
     assert_eq!(greedy.wait().await.unwrap(), 137);
-    assert!(greedy.was_out_of_memory());
+    assert_eq!(greedy.lack_of_memory(), Some(LackOfMemory::OfStep));
     host
 }
 

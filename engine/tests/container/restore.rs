@@ -456,6 +456,7 @@ pub(crate) async fn a_stopped_container_stays_stopped(mut host: Host) -> Host {
         signal: Some(9),
         oom_killed: false,
         oom_kills: 0,
+        is_shortage: false,
         finished_at,
         error: None,
     };

@@ -204,6 +204,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Default runtime for containers; \"shoal\" is the built-in runtime"),
     directive("cgroup-parent", Text, Start,
         "Parent cgroup of all containers' cgroups [default: /shoal]"),
+    directive("host-reserve", Text, Start,
+        "Memory that containers leave to the host, along with some processes: a size, auto or 0 \
+         [default: auto, but 0 in data roots from before 0.5]"),
     directive("exec-opts", List, Start,
         "Option of the runtime; the daemon ignores native.cgroupdriver=systemd").flag("exec-opt"),
     directive("init", Switch, Start, "Run an init process in containers by default"),

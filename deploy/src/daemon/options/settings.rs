@@ -15,8 +15,8 @@ use shoal_engine::builder::history::HistoryLimits;
 use shoal_engine::model::{LogConfig, Ulimit};
 use shoal_engine::options::AddressPool;
 use shoal_engine::options::{
-    ContainerDefaults, DefaultBridge, DefaultIpv6, LocalNetworkOptions, MapDockerPaths,
-    SeccompDefault,
+    ContainerDefaults, DefaultBridge, DefaultIpv6, HostReserve, LocalNetworkOptions,
+    MapDockerPaths, SeccompDefault,
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
@@ -249,6 +249,15 @@ fn cgroup_parent(reader: &Reader<'_>) -> anyhow::Result<String> {
     Ok(parent)
 }
 
+fn host_reserve(text: &str) -> anyhow::Result<HostReserve> {
+    Ok(match (text, shoal_proto::size::bytes(text)) {
+        ("auto", _) => HostReserve::Auto,
+        ("off", _) | (_, Some(0)) => HostReserve::Off,
+        (_, Some(bytes)) => HostReserve::Bytes(bytes),
+        (_, None) => bail!("invalid host-reserve {text:?}: use a size such as 512MB, auto, or 0"),
+    })
+}
+
 fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
     let runtimes = runtimes(reader)?;
     let remap = remap(reader)?;
@@ -264,6 +273,11 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         remap,
         exec_root: reader.path("exec-root", "/run/shoal")?,
         cgroup_parent: cgroup_parent(reader)?,
+        host_reserve: reader
+            .text("host-reserve")
+            .as_deref()
+            .map(host_reserve)
+            .transpose()?,
         labels: labels(&reader.list("labels"))?,
         runtimes,
         init_program: reader.text("init-path").map(PathBuf::from),

@@ -138,7 +138,7 @@ fn errors_have_the_texts_of_dockerd() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn errors_name_the_invalid_option() {
-    let cases: [(&str, &[&str], &str); 26] = [
+    let cases: [(&str, &[&str], &str); 27] = [
         ("{", &[], "daemon.json"),
         ("[]", &[], "expected an object"),
         (
@@ -155,6 +155,11 @@ fn errors_name_the_invalid_option() {
             "{}",
             &["--userns-remap", "nobody-of-this-name"],
             "user \"nobody-of-this-name\" has no entry in /etc/passwd",
+        ),
+        (
+            "{}",
+            &["--host-reserve", "10%"],
+            "invalid host-reserve \"10%\"",
         ),
         (
             "{}",

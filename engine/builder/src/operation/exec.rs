@@ -15,7 +15,7 @@ use shoal_proto::platform::host_architecture;
 
 use super::{Operation, Reads, Selector, StepContext};
 use crate::error::FailedStep;
-use crate::worker::{ContainerRequest, ProcessRequest, Worker, WorkerContainer};
+use crate::worker::{ContainerRequest, LackOfMemory, ProcessRequest, Worker, WorkerContainer};
 use crate::{BuildError, Tree};
 
 pub mod cache_mounts;
@@ -156,11 +156,15 @@ impl ExecOperation {
             return Ok(());
         }
         let mut reason = format!("exit code: {code}");
-        if process.was_out_of_memory() {
-            reason.push_str(
-                ": the kernel killed a process, because the step reached its memory limit",
-            );
-        }
+        reason.push_str(match process.lack_of_memory() {
+            Some(LackOfMemory::OfStep) => {
+                ": the kernel killed a process, because the step reached its memory limit"
+            }
+            Some(LackOfMemory::OfMachine) => {
+                ": the kernel killed a process, because the machine had no memory left"
+            }
+            None => "",
+        });
         Err(BuildError {
             exit_code: Some(code),
             ..self.failure(&reason)

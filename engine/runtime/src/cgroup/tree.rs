@@ -11,6 +11,8 @@ use shoal_engine_sys::fs::if_present;
 
 use shoal_engine_sys::process::SingleThread;
 
+use super::bounds::number;
+
 /// Directory that contains the cgroup hierarchies.
 const ROOT: &str = "/sys/fs/cgroup";
 /// File system type of cgroup v2 (`CGROUP2_SUPER_MAGIC`).
@@ -61,6 +63,15 @@ impl Layout {
     }
 }
 
+/// The processes of a cgroup that the kernel has killed for lack of memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OomKills {
+    pub count: u64,
+    /// Whether there were kills although the cgroup has never exhausted its own limit. The machine or a cgroup above
+    /// had no memory left, then.
+    pub is_shortage: bool,
+}
+
 #[derive(Debug, Clone)]
 pub struct Cgroup {
     layout: Layout,
@@ -84,6 +95,34 @@ impl Cgroup {
             layout: Layout::detect()?,
             path: relative.to_owned(),
         })
+    }
+
+    /// Returns this cgroup and those above it, without the root.
+    pub fn lineage(&self) -> impl Iterator<Item = Self> {
+        let paths = self.path.ancestors();
+        let below_root = paths.filter(|path| !path.as_os_str().is_empty());
+        below_root.map(|path| Self {
+            layout: self.layout.clone(),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Returns whether the cgroup has processes outside of the children that `is_known` accepts by their names.
+    pub fn has_strangers(&self, is_known: impl Fn(&str) -> bool) -> bool {
+        let directory = self.directory("memory");
+        let mut pids = Vec::new();
+        for entry in std::fs::read_dir(&directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let is_child = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_child && !is_known(&entry.file_name().to_string_lossy()) {
+                collect(&entry.path(), &mut pids);
+            }
+        }
+        let own = std::fs::read_to_string(directory.join("cgroup.procs"));
+        !pids.is_empty() || own.is_ok_and(|text| !text.is_empty())
     }
 
     pub fn layout(&self) -> &Layout {
@@ -164,13 +203,7 @@ impl Cgroup {
 
     /// Returns how many more processes the cgroup may have, or `None` if it has no limit.
     pub fn free_processes(&self) -> Option<u64> {
-        let number = |file| {
-            std::fs::read_to_string(self.directory("pids").join(file))
-                .ok()?
-                .trim()
-                .parse::<u64>()
-                .ok()
-        };
+        let number = |file| number(&self.directory("pids").join(file));
         Some(number("pids.max")?.saturating_sub(number("pids.current")?))
     }
 
@@ -294,18 +327,27 @@ impl Cgroup {
         }
     }
 
-    /// Returns how many processes the kernel has killed because the container reached its memory
-    /// limit. Returns 0 if the kernel does not count them.
-    pub fn oom_kills(&self) -> u64 {
+    /// Returns no kills if the kernel does not count them.
+    pub fn oom_kills(&self) -> OomKills {
+        let memory = self.directory("memory");
         let file = match &self.layout {
             Layout::V1(_) => "memory.oom_control",
             Layout::V2(_) => "memory.events",
         };
-        let text = std::fs::read_to_string(self.directory("memory").join(file)).unwrap_or_default();
-        let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
-        count
-            .and_then(|count| count.trim().parse().ok())
-            .unwrap_or(0)
+        let text = std::fs::read_to_string(memory.join(file)).unwrap_or_default();
+        let has_exhausted_limit = || match &self.layout {
+            // These counters also grow when page cache fills the limit. In doubt, the limit gets the blame.
+            Layout::V1(_) => ["memory.failcnt", "memory.memsw.failcnt"]
+                .iter()
+                .any(|file| number(&memory.join(file)).is_some_and(|count| count > 0)),
+            Layout::V2(_) => counter(&text, "oom") > 0,
+        };
+
+        let count = counter(&text, "oom_kill");
+        OomKills {
+            count,
+            is_shortage: count > 0 && !has_exhausted_limit(),
+        }
     }
 
     /// Returns a file descriptor that tells when the kernel kills a process because the container has
@@ -376,6 +418,13 @@ fn pause(attempt: u32) {
         tv_nsec: milliseconds * 1_000_000,
     };
     let _ = rustix::event::poll(&mut [], Some(&timeout));
+}
+
+/// Returns a number from a file of the kernel whose lines are `name number`; 0 if the line is missing.
+pub fn counter(text: &str, name: &str) -> u64 {
+    let mut pairs = text.lines().filter_map(|line| line.split_once(' '));
+    let found = pairs.find(|(key, _)| *key == name);
+    found.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
 fn collect(directory: &Path, pids: &mut Vec<u32>) {

@@ -239,13 +239,15 @@ pub struct ExitRecord {
     /// Number of the signal that killed the process.
     #[serde(default)]
     pub signal: Option<i32>,
-    /// Whether the kernel killed a process of the container because the container reached its
-    /// memory limit.
+    /// Whether the kernel killed a process of the container for lack of memory.
     #[serde(default)]
     pub oom_killed: bool,
     /// Number of these processes. Older shims do not report it.
     #[serde(default)]
     pub oom_kills: u64,
+    /// Whether the node lacked the memory, and not the container. Older shims do not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shortage: bool,
     pub finished_at: Timestamp,
     /// Reason why the process could not be started; `None` if it ran.
     #[serde(default)]

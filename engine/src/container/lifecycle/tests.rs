@@ -145,6 +145,7 @@ fn end(code: i32, at: Timestamp) -> Input {
     Input::Ended {
         exit_code: code,
         oom_killed: false,
+        is_shortage: false,
         at,
     }
 }
@@ -496,6 +497,7 @@ fn any_input() -> impl Strategy<Value = Input> {
         (0i32..3, any::<bool>(), at).prop_map(|(exit_code, oom_killed, at)| Input::Ended {
             exit_code,
             oom_killed,
+            is_shortage: false,
             at
         }),
         Just(REMOVAL),

@@ -21,7 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, duplex};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Server};
 
-use crate::worker::{ContainerRequest, ProcessRequest, Worker, WorkerContainer, WorkerProcess};
+use crate::worker::{
+    ContainerRequest, LackOfMemory, ProcessRequest, Worker, WorkerContainer, WorkerProcess,
+};
 use crate::{Builder, BuilderOptions, Services, Tree};
 
 pub(crate) struct World {
@@ -259,8 +261,8 @@ impl WorkerProcess for FakeProcess {
         .boxed()
     }
 
-    fn was_out_of_memory(&self) -> bool {
-        false
+    fn lack_of_memory(&self) -> Option<LackOfMemory> {
+        None
     }
 
     fn signal<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), Failure>> {

@@ -117,8 +117,8 @@ impl WorkerProcess for FakeProcess {
         .boxed()
     }
 
-    fn was_out_of_memory(&self) -> bool {
-        self.0.is_out_of_memory
+    fn lack_of_memory(&self) -> Option<LackOfMemory> {
+        self.0.is_out_of_memory.then_some(LackOfMemory::OfStep)
     }
 
     fn signal<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), Failure>> {

@@ -54,8 +54,9 @@ impl Server {
                 Ended::Signal(signal) if failure.is_none() => Some(signal),
                 _ => None,
             },
-            oom_killed: oom_kills > 0,
-            oom_kills,
+            oom_killed: oom_kills.count > 0,
+            oom_kills: oom_kills.count,
+            is_shortage: oom_kills.is_shortage,
             finished_at,
             error: failure.map(|failure| failure.message),
         };
