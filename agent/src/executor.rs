@@ -13,6 +13,7 @@ use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task
 use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::MountSet;
+use tokio::sync::watch;
 
 use crate::assignments::NetworkView;
 use crate::volumes::VolumeDisk;
@@ -126,6 +127,8 @@ pub struct Exit {
     pub cause: Option<Cause>,
     /// Whether the container ended together with its machine.
     pub is_interrupted: bool,
+    /// See `TaskStatus::is_shortage`.
+    pub is_shortage: bool,
 }
 
 impl Exit {
@@ -211,6 +214,12 @@ pub trait Controller: Send + 'static {
 
     /// Waits until the container exits or is unhealthy. The caller may drop the future.
     fn wait(&mut self) -> impl Future<Output = Result<End, Failure>> + Send;
+
+    /// Returns the growing number of processes that the kernel has killed at the container's own memory limit; `None`
+    /// if the engine cannot tell.
+    fn kills_at_limit(&self) -> Option<watch::Receiver<u64>> {
+        None
+    }
 
     /// Stops the container: sends the stop signal, waits for the grace period, and then sends
     /// SIGKILL. Succeeds if there is no container.

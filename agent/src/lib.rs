@@ -30,6 +30,7 @@ mod restart_delay;
 mod retry;
 mod roots;
 mod session;
+mod starvation;
 mod streams;
 mod task;
 mod volume_calls;

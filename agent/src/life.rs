@@ -63,6 +63,8 @@ pub enum Outcome {
     Healthy,
     /// The running container has begun to listen.
     Listens,
+    /// The running container has begun or ceased to lose processes at its memory limit.
+    Starving,
     /// The stop delay has passed, or the container cannot serve any more.
     Delayed,
     /// The restart delay has passed.
@@ -102,6 +104,8 @@ pub struct Life {
     pub cause: Option<Cause>,
     /// See `TaskStatus::is_interrupted`.
     pub is_interrupted: bool,
+    /// See `TaskStatus::is_shortage`.
+    pub is_shortage: bool,
     /// The ends that are held at the moment.
     pub restart: RestartCondition,
     /// Whether the container is known to have run, with no end reported. The state of the cluster does not show that.
@@ -147,6 +151,7 @@ impl Life {
             unstarted: false,
             cause: None,
             is_interrupted: false,
+            is_shortage: false,
             restart: RestartCondition::None,
             has_run: false,
             restarts: 0,
@@ -296,7 +301,7 @@ impl Life {
                 false
             }
             Outcome::Restarted(container) => self.restarted(container),
-            Outcome::Listens => true,
+            Outcome::Listens | Outcome::Starving => true,
             Outcome::Delayed => {
                 self.is_delay_over = true;
                 false
@@ -334,6 +339,7 @@ impl Life {
         self.revival = Some(Revival::Started);
         self.container = Some(container);
         self.cause = None;
+        self.is_shortage = false;
         self.error.clear();
         "restarted without a manager".clone_into(&mut self.message);
         true
@@ -386,6 +392,7 @@ impl Life {
             self.error = exit.error();
             self.cause = exit.cause;
             self.is_interrupted = exit.is_interrupted;
+            self.is_shortage = exit.is_shortage;
         }
         self.container = Some(exit.container);
         if success {
@@ -590,10 +597,12 @@ mod tests {
             reason: "out of memory".to_owned(),
             cause: Some(Cause::OutOfMemory),
             is_interrupted: false,
+            is_shortage: true,
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!(life.state, TaskState::Failed);
         assert_eq!(life.cause, Some(Cause::OutOfMemory));
+        assert!(life.is_shortage);
     }
 
     #[test]

@@ -25,6 +25,7 @@ use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
 use crate::listening::Listening;
 use crate::restart_delay::RestartDelay;
+use crate::starvation::Starvation;
 use crate::volumes::gate;
 use crate::volumes::state::VolumeState;
 
@@ -97,6 +98,7 @@ pub(crate) struct Actor<C> {
     controller: C,
     life: Life,
     listening: Listening,
+    starvation: Starvation,
     delay: RestartDelay,
     wanted: Wanted,
     is_leaving: bool,
@@ -123,6 +125,7 @@ impl<C: Controller> Actor<C> {
         Self {
             life,
             listening: Listening::new(task.awaits_port, shared.session.clone()),
+            starvation: Starvation::new(task.status.is_starving, shared.session.clone()),
             delay: RestartDelay::new(&task),
             wanted,
             is_leaving: false,
@@ -335,8 +338,14 @@ impl<C: Controller> Actor<C> {
                 end.map(|end| end.map_or(Outcome::Healthy, ended))
             }
             Operation::Wait => {
-                let end = self.listening.watch(controller).await;
-                end.map(|end| end.map_or(Outcome::Listens, ended))
+                let kills = controller.kills_at_limit();
+                tokio::select! {
+                    biased;
+                    end = self.listening.watch(controller) => {
+                        end.map(|end| end.map_or(Outcome::Listens, ended))
+                    }
+                    () = self.starvation.changed(kills) => Ok(Outcome::Starving),
+                }
             }
             Operation::Delay => {
                 // The stop that follows finds out how the container has fared.
@@ -454,6 +463,8 @@ impl<C: Controller> Actor<C> {
             listens: self.listening.is_seen(),
             cause: life.cause,
             is_interrupted: life.is_interrupted,
+            is_shortage: life.is_shortage,
+            is_starving: life.state == TaskState::Running && self.starvation.is_present(),
             has_shared_volumes: self.controller.has_shared_volumes(),
             shared_mounts: self.controller.shared_mounts(),
             restarts: life.restarts,
@@ -495,6 +506,7 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
         life.error.clone_from(&task.status.error);
         life.cause = task.status.cause;
         life.is_interrupted = task.status.is_interrupted;
+        life.is_shortage = task.status.is_shortage;
         // Only managers may call a task orphaned.
         if life.state == TaskState::Orphaned {
             life.state = TaskState::Shutdown;

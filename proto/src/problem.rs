@@ -40,6 +40,7 @@ pub enum Kind {
     Network,
     DataAwaited,
     Update,
+    MemoryLimit,
     CrashLoop,
     #[default]
     Replicas,
@@ -73,6 +74,7 @@ impl Kind {
             Self::Network => ("network", "network"),
             Self::DataAwaited => ("data-awaited", "volume"),
             Self::Update => ("update", "service"),
+            Self::MemoryLimit => ("memory-limit", "service"),
             Self::CrashLoop => ("crash-loop", "service"),
             Self::Replicas => ("replicas", "service"),
             Self::JobFailed => ("job-failed", "service"),

@@ -4,6 +4,7 @@ mod container_spec;
 mod host_ports;
 pub(crate) mod open_requests;
 mod predecessors;
+mod protection;
 pub(crate) mod whole_lines;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use shoal_proto::object::{ContainerStatus, Task};
 use shoal_proto::spec::{PortConfig, PublishMode, RestartCondition};
 use shoal_proto::template::Values;
 use shoal_proto::volume::MountSet;
+use tokio::sync::watch;
 
 use self::container_spec::{create_request, files};
 use crate::images::claims::Claim;
@@ -147,6 +149,8 @@ impl TaskController {
         let hostname = shoal_engine::options::host_name();
         let values = self.values(&hostname);
         let mut request = create_request(&self.task, &self.dependencies, &networks, &values)?;
+        let machine = protection::Machine::of(&self.shared.engine);
+        protection::add(&mut request.host_config, &self.task, machine);
         let host = self.shared.engine.networks();
         host_ports::publish_scoped(&mut request, &self.task, host.controller()).await?;
         let engine = self.shared.engine.clone();
@@ -206,7 +210,10 @@ impl TaskController {
     fn exit(&self, found: &TaskContainer) -> Exit {
         // A job may succeed although the kernel has killed one of its processes.
         let is_out_of_memory = found.oom_killed && found.exit_code != Some(0);
-        let reason = if is_out_of_memory {
+        let is_shortage = is_out_of_memory && found.is_shortage;
+        let reason = if is_shortage {
+            "out of memory: the node had none left".to_owned()
+        } else if is_out_of_memory {
             "out of memory".to_owned()
         } else if found.interrupted {
             // Without a reason, the task would count as complete, and might never be replaced.
@@ -219,6 +226,7 @@ impl TaskController {
             reason,
             cause: is_out_of_memory.then_some(Cause::OutOfMemory),
             is_interrupted: found.interrupted,
+            is_shortage,
         }
     }
 
@@ -446,6 +454,10 @@ impl Controller for TaskController {
         }
         containers.delivered(&found.id).await;
         Ok(End::Exited(self.exit(&found)))
+    }
+
+    fn kills_at_limit(&self) -> Option<watch::Receiver<u64>> {
+        self.shared.engine.kills_at_limit(&self.id)
     }
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {

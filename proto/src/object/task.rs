@@ -88,6 +88,13 @@ pub struct TaskStatus {
     /// Whether the running task takes no requests: its machine is shutting down, or it is not ready after a restart in place.
     #[serde(skip_serializing_if = "is_default")]
     pub is_out_of_service: bool,
+    /// With [`Cause::OutOfMemory`]: whether the node had no memory left, while the task was within its own limit. This
+    /// is no cause of its own, because older nodes cannot decode a new one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_shortage: bool,
+    /// Whether the kernel keeps killing processes of the running task at the task's own memory limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_starving: bool,
 }
 
 impl TaskStatus {

@@ -114,6 +114,7 @@ impl Container {
                 },
                 cause: None,
                 is_interrupted: self.is_interrupted,
+                is_shortage: false,
             }),
             None if self.runs > 0 => Observed::Running(self.status(None)),
             None => Observed::Created(self.status(None)),

@@ -185,7 +185,6 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
         readonly_rootfs: container.read_only,
         security_opt: list(&security_options(&container.privileges)),
         sysctls: (!container.sysctls.is_empty()).then(|| container.sysctls.clone()),
-        // As in dockerd, only the scheduler uses reservations. They do not limit the container.
         memory: resources.limits.memory_bytes,
         memory_swap: resources.memory_swap_bytes,
         nano_cpus,

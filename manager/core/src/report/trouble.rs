@@ -74,7 +74,7 @@ pub fn find(store: &Store, outside: &Outside, now: Timestamp) -> Vec<Trouble> {
     all
 }
 
-/// Returns the troubles of a service's data, certificates and backups, in this order, except that a valid certificate
+/// Returns the troubles of a service's data, memory, certificates and backups, in this order, except that a valid certificate
 /// hides no other trouble.
 pub(super) fn around(
     store: &Store,
@@ -83,6 +83,7 @@ pub(super) fn around(
     now: Timestamp,
 ) -> Vec<Trouble> {
     let mut all = data::of_service(store, service);
+    all.extend(services::of_memory(store, service));
     let hosts = of_spec(statuses, &service.spec);
     all.extend(hosts.filter_map(|(host, status)| certificates::of(store, host, status, now)));
     all.extend(backups::of_service(store, service));

@@ -180,6 +180,26 @@ fn every_kind_of_failure_is_named_at_each_moment_of_its_loop() {
 }
 
 #[test]
+fn a_task_that_dies_of_its_nodes_shortage_does_not_blame_its_limit() {
+    let spec = with_task(replicated("web", 1), |task| {
+        task.resources.limits.memory_bytes = 64 << 20
+    });
+    let (mut world, id) = started(1, spec, Fate::Runs);
+    world.report_change(&world.running(id)[0], |status| {
+        status.state = TaskState::Failed;
+        status.cause = Some(Cause::OutOfMemory);
+        status.is_shortage = true;
+    });
+    world.run();
+
+    let findings = diagnose(&world, id).findings;
+    assert!(
+        findings[0].message.ends_with("its node had no memory left"),
+        "{findings:#?}"
+    );
+}
+
+#[test]
 fn a_kill_for_memory_is_restarted_like_a_crash_and_fades_to_a_note() {
     let spec = with_task(replicated("web", 1), |task| {
         task.resources.limits.memory_bytes = 64 << 20

@@ -78,6 +78,7 @@ pub(super) struct Counts {
     deadlines: Tally<(ServiceId, Timestamp)>,
     notable: OrdSet<(ServiceId, Option<Timestamp>, TaskId)>,
     hindered: Relation<ServiceId, TaskId>,
+    starving: Tally<ServiceId>,
 }
 
 pub(super) fn is_notable(task: &Task) -> bool {
@@ -127,6 +128,11 @@ impl Counts {
     pub(super) fn task_changed(&mut self, before: Option<&Task>, after: Option<&Task>) {
         let state = |task: &Task| (task.service_id, task.status.state);
         self.states.shift(before.map(state), after.map(state));
+
+        let starving =
+            |task: &Task| (task.status.is_starving && task.is_serving()).then_some(task.service_id);
+        self.starving
+            .shift(before.and_then(starving), after.and_then(starving));
 
         let running = |task: &Task| {
             task.node_id
@@ -193,6 +199,11 @@ impl Counts {
 }
 
 impl Store {
+    /// Returns the number of a service's running tasks that keep losing processes at their memory limit.
+    pub(crate) fn starving_tasks(&self, service: ServiceId) -> u64 {
+        self.index.counts.starving.get(service)
+    }
+
     /// Returns the number of tasks for each service and state.
     pub fn task_counts(&self) -> impl Iterator<Item = (ServiceId, TaskState, u64)> {
         let counts = self.index.counts.states.0.iter();

@@ -22,6 +22,7 @@ pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
             status.shared_mounts,
             status.restarts,
             status.is_out_of_service,
+            status.is_starving,
         )
     };
     new.listens

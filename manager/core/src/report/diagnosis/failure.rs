@@ -42,6 +42,12 @@ pub(super) fn describe(task: &Arc<Task>) -> Finding {
 fn out_of_memory(task: &Task) -> Finding {
     const KILLED: &str = "the kernel killed the container for lack of memory";
 
+    if task.status.is_shortage {
+        let message = "the kernel killed the container because its node had no memory left";
+        return Finding::problem(Kind::OutOfMemory, message).advise(
+            "set --reserve-memory to the task's use, and limit the others on its node: `shoal node stats`",
+        );
+    }
     match task.spec.resources.limits.memory_bytes {
         0 => Finding::problem(Kind::OutOfMemory, format!("{KILLED} on its node"))
             .advise("set --reserve-memory, so that the task gets a node with enough memory"),

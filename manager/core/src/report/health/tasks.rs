@@ -120,6 +120,13 @@ impl TaskHealth {
         })
     }
 
+    /// Returns whether the task that explains the fault has died because its node had no memory left.
+    pub(in crate::report) fn is_shortage(&self) -> bool {
+        self.culprit
+            .as_ref()
+            .is_some_and(|task| task.status.is_shortage)
+    }
+
     /// Explains the fault.
     pub fn reason(&self) -> &str {
         match (&self.culprit, self.fault) {

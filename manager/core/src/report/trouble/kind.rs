@@ -76,6 +76,10 @@ kinds! {
     CrashLoopDegraded = Warn, CrashLoop, health: Health::Degraded, doctor: SERVICE_DEGRADED;
     /// Tasks keep crashing, and none runs.
     CrashLoopDown = Bad, CrashLoop, health: Health::Down, doctor: SERVICE_DOWN;
+    /// The kernel has killed three processes of a running task at the task's own
+    /// [memory limit](../machines/memory.md#when-the-kernel-kills) within an hour. It is over after an hour without a
+    /// kill, or when the task is replaced.
+    Starving = Warn, MemoryLimit, health: Health::Degraded, why: Why::OutOfMemory, doctor: SERVICE_MEMORY;
 
     /// An update has failed, and is paused. The next change of the service ends each problem of an update.
     UpdateFailed = Bad, Update, health: Health::UpdateFailed, why: Why::UpdatePaused, doctor: UPDATE_FAILED;
@@ -201,6 +205,7 @@ macro_rules! checks {
 checks! {
     SERVICE_DOWN = of_problem("service-down"), "a service has no running task";
     SERVICE_DEGRADED = of_problem("service-degraded"), "a service lacks tasks, or they keep crashing";
+    SERVICE_MEMORY = of_problem("service-memory"), "the memory limit of a service is too low for its processes";
     UPDATE_FAILED = of_problem("update-failed"), "an update has failed, and was not taken back";
     UPDATE_UNDONE = of_problem("update-undone"), "a service does not run its last update";
     JOB_FAILED = of_problem("job-failed"), "a job fails, or is stuck";

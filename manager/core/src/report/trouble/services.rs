@@ -8,12 +8,14 @@ use shoal_proto::time::Timestamp;
 
 use super::{Kind, Trouble, jobs};
 use crate::report::health::TaskHealth;
+use crate::scheduler::bytes;
 use crate::services::revision::beyond_previous;
 use crate::store::Store;
 
 pub(super) fn all(store: &Store, now: Timestamp) -> Vec<Trouble> {
     let mut all = Vec::new();
     for service in store.services().filter(|one| !one.pending_delete) {
+        all.extend(of_memory(store, service));
         if service.spec.mode.is_job() {
             all.extend(jobs::of(store, service));
         } else {
@@ -66,6 +68,23 @@ pub(in crate::report) fn of_update(service: &Service) -> Option<Trouble> {
     })
 }
 
+pub(super) fn of_memory(store: &Store, service: &Service) -> Option<Trouble> {
+    let tasks = match store.starving_tasks(service.id) {
+        0 => return None,
+        1 => "a task".to_owned(),
+        count => format!("{count} tasks"),
+    };
+    let limit = match service.spec.task.resources.limits.memory_bytes {
+        0 => String::new(),
+        limit => format!(" (limit {})", bytes(limit)),
+    };
+
+    let fact = "keeps losing processes at its memory limit";
+    let detail = format!("the kernel keeps killing processes in {tasks} for lack of memory{limit}");
+    let trouble = about(service, Kind::Starving, fact, &detail);
+    Some(trouble.with_advice("raise --limit-memory, or let the program use less"))
+}
+
 fn of_tasks(store: &Store, service: &Arc<Service>, now: Timestamp) -> Option<Trouble> {
     let health = TaskHealth::of(store, service, now);
     let kind = health.trouble()?;
@@ -76,7 +95,9 @@ fn of_tasks(store: &Store, service: &Arc<Service>, now: Timestamp) -> Option<Tro
         Kind::UpdateStuck | Kind::UpdateStuckDown => "has an update that is stuck".to_owned(),
         _ => "keeps crashing".to_owned(),
     };
-    if let Some(cause) = health.cause().and_then(in_words) {
+    if health.is_shortage() {
+        fact = format!("{fact} (its node ran out of memory)");
+    } else if let Some(cause) = health.cause().and_then(in_words) {
         fact = format!("{fact} ({cause})");
     }
     Some(about(service, kind, &fact, health.reason()))

@@ -160,6 +160,14 @@ fn an_own_certificate_leaves_its_service_healthy_only_while_its_end_is_far() {
     }
 }
 
+#[test]
+fn the_kills_of_a_tasks_processes_are_no_trouble_once_its_node_says_so() {
+    let (mut world, outside) = scenes::raise(Kind::Starving);
+    let web = world.store.service_by_name("web").unwrap().id;
+    world.report_change(&world.running(web)[0], |status| status.is_starving = false);
+    assert_eq!(find(&world.store, &outside, world.now), []);
+}
+
 const HEAD: &str = "| kind | urgency | condition | state | `service why` | doctor | other names |";
 
 fn line(kind: Kind, text: &str) -> String {

@@ -204,6 +204,8 @@ fn task() -> Object {
     task.status.restarts = 1;
     task.status.first_run = std::time::Duration::from_secs(1);
     task.status.is_out_of_service = true;
+    task.status.is_shortage = true;
+    task.status.is_starving = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

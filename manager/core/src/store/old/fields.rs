@@ -368,6 +368,10 @@ impl Restrict for TaskStatus {
             self.first_run = std::time::Duration::ZERO;
             self.is_out_of_service = false;
         }
+        if !Feature::Upkeep.is_in(level) {
+            self.is_shortage = false;
+            self.is_starving = false;
+        }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
         }

@@ -58,6 +58,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::CrashLoop => crash(world, 1, true),
         Kind::CrashLoopDegraded => crash(world, 2, false),
         Kind::CrashLoopDown => crash(world, 1, false),
+        Kind::Starving => starve(world),
         Kind::UpdateFailed => update(world, UpdateState::Paused),
         Kind::RollingBack => update(world, UpdateState::RollbackStarted),
         Kind::RolledBack => update(world, UpdateState::RollbackCompleted),
@@ -157,6 +158,15 @@ fn hang(world: &mut World, running: usize) {
         world.report(task.id, TaskState::Running);
     }
     world.pass(1000);
+}
+
+fn starve(world: &mut World) {
+    let web = start(world, replicated("web", 1));
+    world.report_change(&world.running(web)[0], |status| {
+        // The news must not be taken for a mere report of a listener.
+        status.listens = true;
+        status.is_starving = true;
+    });
 }
 
 fn crash(world: &mut World, replicas: u64, runs_again: bool) {
