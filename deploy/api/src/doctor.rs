@@ -11,6 +11,8 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use shoal_doctor::Report;
 use shoal_doctor::cluster::{Answer, FailedDial, Offset, Outcome, plan_dials};
+use shoal_doctor::host::Memory;
+use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
 use shoal_operations::{problems, remote};
 use shoal_proto::error::Failure;
@@ -99,7 +101,7 @@ async fn ask(
     match answer {
         Ok(answer) => {
             let offset = Offset::of(&answer, sent, manager.now());
-            Outcome::Answered(answer, offset)
+            Outcome::Answered(Box::new(answer), offset)
         }
         Err(error) => Outcome::Silent(error.message),
     }
@@ -116,13 +118,30 @@ async fn examine(context: &Context, targets: Vec<SocketAddr>) -> Result<Answer, 
     let examine_host = Arc::clone(&context.examine_host);
     let host = timeout(HOST_TIMEOUT, off_thread(move || examine_host()));
     let dials = join_all(targets.into_iter().map(dial));
-    let (host, dials, alone) = tokio::join!(host, dials, context.alone());
+    let (host, dials, alone, memory) =
+        tokio::join!(host, dials, context.alone(), memory(&context.engine));
     let mut host =
         host.map_err(|_| Failure::unavailable("a file system of the daemon hangs"))??;
     host.alone = alone;
+    host.memory = memory?;
 
     let failed = dials.into_iter().flatten().collect();
     Ok(Answer::new(host, failed, (began, options.clock.now())))
+}
+
+async fn memory(engine: &Engine) -> Result<Memory, Failure> {
+    let of_thread = engine.clone();
+    let shared = off_thread(move || of_thread.shared_memory()).await?;
+    let mut memory = Memory {
+        limit_bytes: shared.limit_bytes,
+        lacks_reserve: shared.lacks_reserve,
+        ..Memory::default()
+    };
+    for (task, usage) in engine.task_usage().await {
+        let largest = memory.task_bytes.entry(task.service_name).or_default();
+        *largest = usage.memory_bytes.max(*largest);
+    }
+    Ok(memory)
 }
 
 async fn dial(addr: SocketAddr) -> Option<FailedDial> {

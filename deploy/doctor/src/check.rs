@@ -30,7 +30,7 @@ impl Check {
 }
 
 /// The checks whose cures stop tasks: by a new spec, a reboot, or a new membership.
-const RESTARTING: [Check; 11] = [
+const RESTARTING: [Check; 12] = [
     KERNEL_VERSION,
     KERNEL_FEATURE,
     KERNEL_OPTION,
@@ -41,6 +41,7 @@ const RESTARTING: [Check; 11] = [
     SERVICE_PRIVILEGED,
     SERVICE_SOCKET,
     SERVICE_LIMITS,
+    SERVICE_RESERVATION,
     SERVICE_PASSWORD,
 ];
 
@@ -98,6 +99,11 @@ checks! {
         "a disk is filling up";
     DEFAULT_LOGS = "default-logs", Note,
         "the logs of plain containers have no size limit by default";
+    HOST_RESERVE = "host-reserve", Note,
+        "containers can use up the memory and the processes that ssh and the daemon need";
+    NODE_OVERBOOKED = "node-overbooked", Warning,
+        "the tasks of a node have reserved more memory than its containers may use together, so the \
+         kernel may kill one within its reservation: lower reservations, or move a service";
     IMAGE_PORT_TAKEN = "image-port-taken", Warning,
         "another program holds TCP port 7946, so the node sends no images and no volumes: if that is \
          dockerd, import its stacks, and run `docker swarm leave --force`";
@@ -190,6 +196,9 @@ checks! {
         "a service mounts the daemon's socket, which gives root access even if read-only";
     SERVICE_LIMITS = "service-limits", Note,
         "a service can use up its nodes: set limits that fit `shoal service stats`";
+    SERVICE_RESERVATION = "service-reservation", Note,
+        "a service with volumes has reserved no memory, so the kernel may kill it first when its \
+         node runs out";
     SERVICE_PASSWORD = "service-password", Warning,
         "a service has a password in its environment: enter a new one as a secret, if the program \
          can read it from a file";

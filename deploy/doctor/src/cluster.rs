@@ -6,6 +6,7 @@ mod boot;
 mod clocks;
 mod crowding;
 mod managers;
+mod memory;
 mod passwords;
 mod paths;
 mod services;
@@ -72,6 +73,8 @@ pub struct Node {
     pub manager: Option<Manager>,
     /// The results of the node's own probes.
     pub network: Arc<HostNetwork>,
+    /// The sum of the memory reservations of the node's tasks.
+    pub reserved_bytes: u64,
     pub outcome: Outcome,
 }
 
@@ -88,7 +91,7 @@ pub struct Manager {
 pub enum Outcome {
     /// The node can be asked.
     Pending,
-    Answered(Answer, Offset),
+    Answered(Box<Answer>, Offset),
     TooOld,
     /// The node gives no answer, for this reason.
     Silent(String),
@@ -113,7 +116,7 @@ impl Node {
         Object::node(&self.name)
     }
 
-    const fn answer(&self) -> Option<&Answer> {
+    fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Answered(answer, _) => Some(answer),
             _ => None,
@@ -140,6 +143,7 @@ impl Cluster {
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
         findings.extend(services::check(self));
+        findings.extend(memory::check(self));
         findings.extend(self.crowded.iter().map(crowding::check));
         findings.extend(self.check_default_affinity());
         findings.extend(self.backup_passwords.iter().map(backup_passwords::check));

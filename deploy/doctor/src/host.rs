@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shoal_proto::spec::LogDriver;
 use shoal_proto::time::Timestamp;
 
@@ -16,7 +17,9 @@ pub use self::kernel::{Kernel, Modules, Setting};
 pub use self::start::Obstacle;
 use crate::alone::Alone;
 use crate::certificate::Validity;
-use crate::check::{DEFAULT_LOGS, DISK_FILLING, DISK_FULL, LOCKED, MEMBERSHIP, OPEN_FILES};
+use crate::check::{
+    DEFAULT_LOGS, DISK_FILLING, DISK_FULL, HOST_RESERVE, LOCKED, MEMBERSHIP, OPEN_FILES,
+};
 use crate::finding::{Finding, Object};
 use crate::shell::{READ_LOG, RESTART, quote_path};
 
@@ -38,6 +41,19 @@ pub struct Host {
     pub daemon: Option<Daemon>,
     /// `None` unless the node works without a manager.
     pub alone: Option<Alone>,
+    pub memory: Memory,
+}
+
+/// The facts about memory. Without a daemon, and from older nodes, they are empty.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Memory {
+    /// The limit of all containers together; `None` if they have none.
+    pub limit_bytes: Option<u64>,
+    /// Whether there is no such limit, although nobody has chosen that.
+    pub lacks_reserve: bool,
+    /// The present use of the largest task, by the name of its service.
+    pub task_bytes: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -120,6 +136,10 @@ impl Host {
         if is_unlimited(None, &daemon.default_log) {
             let cure = self.configure(r#"{"log-opts": {"max-size": "20m", "max-file": "5"}}"#);
             findings.push(DEFAULT_LOGS.found(node, "", cure));
+        }
+        if self.memory.lacks_reserve {
+            let cure = self.configure(r#"{"host-reserve": "auto"}"#);
+            findings.push(HOST_RESERVE.found(node, "", cure));
         }
 
         if daemon.is_locked {

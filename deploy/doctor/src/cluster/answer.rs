@@ -10,7 +10,7 @@ use shoal_proto::time::Timestamp;
 
 use crate::check::MANAGER_UNREACHABLE;
 use crate::finding::{Finding, Object, Report, Scope};
-use crate::host::Host;
+use crate::host::{Host, Memory};
 use crate::shell::{START, allow};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -25,6 +25,7 @@ pub struct Answer {
     pub(super) default_log: LogDriver,
     pub(super) sockets: Vec<PathBuf>,
     pub(super) backup_age: Option<Duration>,
+    pub(super) memory: Memory,
 }
 
 /// A TCP connection that a node could not open.
@@ -51,6 +52,7 @@ impl Answer {
             default_log: daemon.default_log,
             sockets: daemon.sockets,
             backup_age: daemon.backup_age,
+            memory: host.memory,
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(service.check_repeated_labels());
         findings.extend(service.check_volumes(cluster));
         if !service.spec.mode.is_stopped() {
-            findings.extend(service.check_limits());
+            findings.extend(service.check_limits(cluster));
             findings.extend(service.check_logs(cluster, &default_logs));
         }
     }
@@ -206,8 +206,8 @@ impl Service {
         may_leave.then(|| self.found(SERVICE_VOLUME, &detail, &flags, &keys))
     }
 
-    /// The suggested limits are never below the reservations.
-    fn check_limits(&self) -> Option<Finding> {
+    /// The suggested limits are never below the reservations or the measured use.
+    fn check_limits(&self, cluster: &Cluster) -> Option<Finding> {
         let resources = &self.spec.task.resources;
         let reserved_mib = resources
             .reservations
@@ -219,7 +219,8 @@ impl Service {
             .nano_cpus
             .unsigned_abs()
             .div_ceil(1_000_000_000);
-        let mib = reserved_mib.max(SUGGESTED_MEMORY_MIB);
+        let needed_mib = self.measured_mib(cluster).map_or(0, |(_, needed)| needed);
+        let mib = reserved_mib.max(needed_mib).max(SUGGESTED_MEMORY_MIB);
         let cpus = reserved_cpus.max(1);
 
         let mut missing = Vec::new();

@@ -34,7 +34,8 @@ fn healthy_node(number: u8, is_manager: bool) -> Node {
             has_diverged: false,
         }),
         network: Arc::default(),
-        outcome: Outcome::Answered(answer, Offset::default()),
+        reserved_bytes: 0,
+        outcome: Outcome::Answered(Box::new(answer), Offset::default()),
     }
 }
 
@@ -231,7 +232,7 @@ fn set_clock(cluster: &mut Cluster, number: u8, seconds: i64, duration: i64) {
     let mut answer = cluster.answer(number).clone();
     answer.clock = [Timestamp::from_seconds(seconds); 2].into();
     let offset = Offset::of(&answer, Timestamp::ZERO, Timestamp::from_seconds(duration));
-    cluster.node(number).outcome = Outcome::Answered(answer, offset);
+    cluster.node(number).outcome = Outcome::Answered(Box::new(answer), offset);
 }
 
 #[test]
@@ -528,4 +529,37 @@ fn only_a_service_from_a_file_is_cured_in_the_file() {
     let expected = "services:\n  \"1\":\n    # remove the entry for '/a b' from volumes";
     assert_eq!(piece("shop_1").unwrap(), expected);
     assert_eq!(piece("shopping"), None);
+}
+
+#[test]
+fn a_service_with_volumes_gets_a_reservation_that_fits_its_largest_task() {
+    let measured = |has_volume, reserved, mib: u64| {
+        after(|cluster| {
+            cluster.services[0].can_move = false;
+            cluster.task().resources.reservations.memory_bytes = reserved;
+            if has_volume {
+                cluster.mount(MountKind::Volume, "rows");
+            }
+            cluster.answer(1).memory.task_bytes = [("db".to_owned(), 10 << 20)].into();
+            cluster.answer(4).memory.task_bytes = [("db".to_owned(), mib << 20)].into();
+        })
+    };
+    let check = "service-reservation";
+    assert_only(&measured(true, 0, 140), check, "--reserve-memory 192M db");
+    assert_only(&measured(true, 0, 1000), check, "--reserve-memory 1024M db");
+    assert_eq!(measured(true, 1 << 20, 140), []);
+    assert_eq!(measured(false, 0, 140), []);
+}
+
+#[test]
+fn reservations_above_the_limit_of_all_containers_are_named() {
+    let limited = |limit_bytes| {
+        after(|cluster| {
+            cluster.node(4).reserved_bytes = 950 << 20;
+            cluster.answer(4).memory.limit_bytes = limit_bytes;
+        })
+    };
+    assert_only(&limited(Some(900 << 20)), "node-overbooked", "stats");
+    assert_eq!(limited(Some(950 << 20)), []);
+    assert_eq!(limited(None), []);
 }

@@ -188,3 +188,9 @@ fn logs_inherit_only_the_limit_of_the_same_driver() {
     assert!(is_unlimited(Some(&json), &log("local", Some("1m"))));
     assert!(is_unlimited(Some(&log("", Some("-1"))), &limited));
 }
+
+#[test]
+fn a_host_without_a_reserve_gets_the_option_for_one() {
+    let findings = after(|host| host.memory.lacks_reserve = true);
+    assert_only(&findings, "host-reserve", r#"{"host-reserve": "auto"}"#);
+}
