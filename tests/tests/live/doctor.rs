@@ -17,7 +17,7 @@ use crate::mesh::shell;
 /// Whether a stopped node is down when the leader goes depends on the timing, too.
 const DOCTOR: &str = "doctor --format json --ignore kernel-option,kernel-not-checked,\
                       kernel-setting,open-files,disk-full,disk-filling,default-logs,node-down,\
-                      boot-secrets,boot-volume,boot-network";
+                      boot-secrets,boot-volume,boot-network,service-reservation";
 
 fn findings(output: &str) -> anyhow::Result<Vec<Value>> {
     let mut report: Value = serde_json::from_str(output)?;

@@ -52,6 +52,7 @@ mod logs;
 mod machines;
 mod macvlan;
 mod manual;
+mod memory;
 mod mesh;
 mod moved;
 mod package;

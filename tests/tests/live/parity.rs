@@ -70,8 +70,8 @@ fn placeholders_limits_and_the_default_log_driver() -> anyhow::Result<()> {
         "{host}"
     );
     ensure!(
-        host["MemoryReservation"] == 0,
-        "a reservation reached the cgroup: {host}"
+        host["MemoryReservation"].as_i64() <= host["Memory"].as_i64(),
+        "a reservation above the limit reached the cgroup: {host}"
     );
     ensure!(host["LogConfig"]["Config"]["max-file"] == "3", "{host}");
     ensure!(
