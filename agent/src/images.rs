@@ -7,7 +7,7 @@ use shoal_kit::call_format::FormatChannel;
 use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageAssignments, ImageReport};
+use shoal_proto::image::{ImageAssignments, ImageNames, ImageNeed, ImageReport};
 use shoal_proto::level::Feature;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
@@ -109,6 +109,24 @@ impl AgentHandle {
             .await
             .map(drop)
             .map_err(|status| Failure::unavailable(status.message()))
+    }
+
+    /// Returns the cluster's need for each image, in the same order. `None` means that no kept revision names it.
+    ///
+    /// # Errors
+    /// Fails if no manager answers in time, or the manager is of an older release.
+    pub async fn image_needs(
+        &self,
+        images: &[ImageNames],
+    ) -> Result<Vec<Option<ImageNeed>>, Failure> {
+        let answer = self.ask_manager(|mut manager| {
+            let body = codec::encode(&images).into();
+            async move { manager.image_needs(ControlMessage { body }).await }
+        });
+        let answer = answer
+            .await
+            .map_err(|status| Failure::unavailable(status.message()))?;
+        codec::decode(&answer.body).map_err(|error| Failure::internal(&error))
     }
 
     /// Returns new credentials for the image of a task, as the header `X-Registry-Auth`. Returns `None` if no

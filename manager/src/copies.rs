@@ -1,4 +1,5 @@
-//! Tells nodes which images they keep, and takes their reports. See `shoal_manager_core::cluster::images`.
+//! Tells nodes which images they keep and which they may remove, and takes their reports. See
+//! `shoal_manager_core::cluster::images`.
 //!
 //! ## Design notes
 //! These messages have calls of their own beside the session, so they never delay a heartbeat or a task.
@@ -9,29 +10,42 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use shoal_manager_core::cluster::images::{self, plan::plan, report};
+use shoal_kit::blocking;
+use shoal_manager_core::cluster::images::{self, needs::Needs, plan::plan, report};
 use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageAssignments, ImageReport, KeptImage};
+use shoal_proto::image::{ImageAssignments, ImageNames, ImageReport, KeptImage};
 use shoal_proto::wire::ControlMessage;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::inner::{Inner, unavailable};
 use crate::raft::types::BatchBody;
 
-/// Shortest time between two plans.
+/// Shortest time between two plans, and between two rankings of the needed images.
 const PAUSE: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type ByNode = BTreeMap<NodeId, ImageAssignments>;
 pub(crate) type AssignmentStream = BoxStream<'static, Result<ControlMessage, Status>>;
 
-/// The image assignments of the nodes that have any; `None` until they are computed.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(watch::Sender<Option<ByNode>>);
+pub(crate) struct Copies {
+    /// The image assignments of the nodes that have any; `None` until they are computed.
+    assignments: watch::Sender<Option<ByNode>>,
+    /// `None` until a node asks.
+    ranking: Mutex<Option<Ranking>>,
+}
+
+#[derive(Debug)]
+struct Ranking {
+    needs: Arc<Needs>,
+    store_version: u64,
+    made_at: Instant,
+}
 
 fn assignments(store: &Store, managers: impl Iterator<Item = NodeId>) -> ByNode {
     let mut all = ByNode::new();
@@ -98,8 +112,8 @@ impl Inner {
         let members = self.raft.view().members();
         let managers = members.values().map(|member| member.node_id);
         let all = Some(assignments(&self.store(), managers));
-        if *self.copies.0.borrow() != all {
-            self.copies.0.send_replace(all);
+        if *self.copies.assignments.borrow() != all {
+            self.copies.assignments.send_replace(all);
         }
     }
 
@@ -107,7 +121,7 @@ impl Inner {
     pub(crate) fn watch_images(&self, node: NodeId) -> AssignmentStream {
         let own =
             move |all: &Option<ByNode>| Some(all.as_ref()?.get(&node).cloned().unwrap_or_default());
-        let start = (self.copies.0.subscribe(), None);
+        let start = (self.copies.assignments.subscribe(), None);
         let changes = futures::stream::unfold(start, move |(mut all, sent)| async move {
             let next = own(&*all.wait_for(|all| own(all) != sent).await.ok()?)?;
             let body = codec::encode(&next).into();
@@ -116,6 +130,47 @@ impl Inner {
         changes
             .take_until(self.stop.clone().cancelled_owned())
             .boxed()
+    }
+
+    /// Tells a node what the cluster needs of its images.
+    pub(crate) async fn image_needs(&self, body: &[u8]) -> Result<ControlMessage, Status> {
+        let images: Vec<ImageNames> =
+            codec::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // The node deletes data after this answer, so an outdated or doubtful store gives none.
+        self.is_current()
+            .await
+            .map_err(|failure| unavailable(&failure))?;
+        if self.raft.view().has_differences() {
+            return Err(Status::failed_precondition("the managers differ"));
+        }
+
+        let needs = self.needs().await?;
+        let answers = Vec::from_iter(images.iter().map(|image| needs.find(image)));
+        let body = codec::encode(&answers).into();
+        Ok(ControlMessage { body })
+    }
+
+    /// Ranks the images of the present store, or of a later one. All nodes that ask meanwhile share the result.
+    async fn needs(&self) -> Result<Arc<Needs>, Status> {
+        let asked_version = self.store().version();
+        let mut ranking = self.copies.ranking.lock().await;
+        if let Some(known) = &*ranking {
+            if known.store_version >= asked_version {
+                return Ok(Arc::clone(&known.needs));
+            }
+            tokio::time::sleep_until(known.made_at + PAUSE).await;
+        }
+
+        let store = self.store();
+        let store_version = store.version();
+        let needs = blocking::run(move || Arc::new(Needs::of(&store))).await;
+        let needs = needs.map_err(|error| Status::internal(error.to_string()))?;
+        *ranking = Some(Ranking {
+            needs: Arc::clone(&needs),
+            store_version,
+            made_at: Instant::now(),
+        });
+        Ok(needs)
     }
 
     pub(crate) async fn report_images(&self, node: NodeId, body: &[u8]) -> Result<(), Status> {

@@ -35,6 +35,7 @@ use shoal_proto::wire::{
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::handle::ManagerHandle;
 use crate::inner::Inner;
 use crate::peers::Lane;
 
@@ -220,6 +221,13 @@ impl Inner {
         let others = others.into_iter().flatten().flatten();
         holders.extend(others.filter_map(|id| id.parse::<NodeId>().ok()));
         holders
+    }
+}
+
+impl ManagerHandle {
+    /// Returns whether a node says that it has an image. A busy node can miss one question, so a second one follows.
+    pub async fn is_image_on_a_node(&self, image: &str) -> bool {
+        !self.inner.ask_all(image).await.is_empty() || !self.inner.ask_all(image).await.is_empty()
     }
 }
 

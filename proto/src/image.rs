@@ -138,3 +138,30 @@ impl ImageReport {
         }
     }
 }
+
+/// The ways in which a service can name an image that a node has.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageNames {
+    /// Digest of the image's configuration.
+    pub id: String,
+    /// Tags, and the digests of manifests and indexes.
+    pub names: BTreeSet<String>,
+}
+
+/// The use that the cluster has for an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageNeed {
+    pub rank: ImageRank,
+    /// Whether the cluster has got the image from one of its nodes, and not from a registry.
+    pub is_own: bool,
+}
+
+/// An image with a lower rank is removed earlier from a disk that fills.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ImageRank {
+    /// Only older revisions have the image. The newest of them was made at this time.
+    Former(Timestamp),
+    /// A present, previous, proven or last good revision has the image, so no node removes it.
+    Essential,
+}

@@ -126,7 +126,7 @@ pub enum Feature {
     SoundBackups,
     /// Nodes restart and boot tasks without a manager, and take their tasks out of service before a shutdown.
     Alone,
-    /// Nodes report their ailments, keep the logs of deleted tasks, and remove the images that no revision needs.
+    /// Nodes report their ailments, and keep the logs of deleted tasks.
     Upkeep,
 }
 

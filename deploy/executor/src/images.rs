@@ -1,7 +1,8 @@
-//! Obtains the images of tasks, keeps copies of them, and sends them to other nodes.
+//! Obtains the images of tasks, keeps copies of them, sends them to other nodes, and removes them.
 
 pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod exchange;
 pub(crate) mod pulls;
+pub(crate) mod sweep;
 pub(crate) mod tags;

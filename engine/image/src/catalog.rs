@@ -10,6 +10,7 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::id::ClusterId;
 use shoal_proto::time::Timestamp;
 
 use super::content::ContentStore;
@@ -37,6 +38,10 @@ pub(super) struct ImageEntry {
     pub(super) last_used: Timestamp,
     /// Whether the node has fetched the image for tasks, and no user has pulled, built, loaded or tagged it.
     pub(super) is_for_tasks: bool,
+    /// Whether the image was built on this node or sent to it, and no user has loaded or pulled it.
+    pub(super) is_built: bool,
+    /// The cluster whose services have had the image, and which may remove it; `None` if the image is a user's.
+    pub(super) deployed_in: Option<ClusterId>,
 }
 
 impl ImageEntry {
@@ -67,6 +72,8 @@ impl ImageEntry {
             last_tag,
             last_used: Timestamp::ZERO,
             is_for_tasks: false,
+            is_built: false,
+            deployed_in: None,
         }
     }
 
@@ -102,6 +109,8 @@ impl PartialEq for ImageEntry {
         let stored = |image: &Self| (image.id(), image.parent, image.last_tag, image.last_used);
         stored(self) == stored(other)
             && self.is_for_tasks == other.is_for_tasks
+            && self.is_built == other.is_built
+            && self.deployed_in == other.deployed_in
             && self.is_stand_in() == other.is_stand_in()
     }
 }

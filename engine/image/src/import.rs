@@ -138,12 +138,9 @@ pub(super) fn tag(inner: &Inner, source: &str, repository: &str, tag: &str) -> R
     let image = inner.change(|catalog| {
         let image = Arc::clone(catalog.find(source)?);
         let image = Arc::new(ImageEntry {
-            record: Arc::clone(&image.record),
-            document: image.document.clone(),
-            parent: image.parent,
             last_tag: now,
-            last_used: image.last_used,
             is_for_tasks: false,
+            ..ImageEntry::clone(&image)
         });
         catalog.images.insert(image.id(), Arc::clone(&image));
         let target = catalog.target_of(source, &image.id());

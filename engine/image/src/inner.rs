@@ -196,21 +196,7 @@ impl Inner {
             for (image, config) in images.into_iter().zip(&configs) {
                 let id = config.digest();
                 let entry = match catalog.images.get(&id) {
-                    Some(existing) => Arc::new(ImageEntry {
-                        record: Arc::clone(&existing.record),
-                        document: existing.document.clone(),
-                        parent: match image.source {
-                            Source::Here => catalog.made_from(existing).or(image.parent),
-                            Source::Registry | Source::Peer => existing.parent,
-                        },
-                        last_tag: if image.names.is_empty() {
-                            existing.last_tag
-                        } else {
-                            now
-                        },
-                        last_used: existing.last_used,
-                        is_for_tasks: existing.is_for_tasks && image.is_for_tasks,
-                    }),
+                    Some(existing) => Arc::new(image.repeating(existing, catalog, now)),
                     None => {
                         let layers = image.document.layers().iter().copied();
                         catalog.unsynced.extend(layers.chain([id]));
@@ -223,6 +209,7 @@ impl Inner {
                         Arc::new(ImageEntry {
                             last_used: now,
                             is_for_tasks: image.is_for_tasks,
+                            is_built: image.is_built,
                             ..ImageEntry::new(id, image.document, image.parent, tagged)
                         })
                     }
@@ -335,6 +322,7 @@ pub(super) struct NewImage {
     pub(super) target: Option<Digest>,
     pub(super) source: Source,
     pub(super) is_for_tasks: bool,
+    pub(super) is_built: bool,
     /// Manifests and packed layers. The pins protect them until the catalog names them.
     pub(super) packed: Vec<ContentPin>,
 }
@@ -351,8 +339,31 @@ impl NewImage {
             target: None,
             source: Source::Here,
             is_for_tasks: false,
+            is_built: false,
             packed: Vec::new(),
         }
+    }
+
+    /// Returns the entry for this image if the catalog has it already.
+    fn repeating(&self, existing: &ImageEntry, catalog: &Catalog, now: Timestamp) -> ImageEntry {
+        let mut entry = existing.clone();
+        if self.source == Source::Here {
+            entry.parent = catalog.made_from(existing).or(self.parent);
+        }
+        if !self.names.is_empty() {
+            entry.last_tag = now;
+        }
+        if self.is_for_tasks {
+            return entry;
+        }
+
+        entry.is_for_tasks = false;
+        entry.is_built = self.is_built && (existing.is_built || existing.is_for_tasks);
+        // An image that is sent again is about to be deployed, and has no user's tag that protects it until then.
+        if !entry.is_built || self.names.iter().any(crate::sent::is_sent) {
+            entry.deployed_in = None;
+        }
+        entry
     }
 }
 

@@ -35,6 +35,7 @@
 pub mod bridge;
 mod catalog;
 mod changes;
+mod cluster_images;
 pub mod commit;
 mod compress;
 pub mod content;
@@ -74,6 +75,7 @@ mod variant;
 mod verify;
 pub mod workspace;
 
+pub use cluster_images::{ClusterImage, ClusterImageOrigin};
 pub use compress::{Compression, LayerForm, OnLayer};
 pub use digest::Digest;
 pub use scrub::Finding;

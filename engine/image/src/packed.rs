@@ -77,6 +77,7 @@ pub(super) fn add_pulled(inner: &Arc<Inner>, image: PulledImage) -> Result<(), F
         },
         packed: image.content,
         is_for_tasks: image.is_for_tasks,
+        is_built: false,
     };
     inner.add(vec![new], inner.options.clock.now())?;
     Ok(())

@@ -56,6 +56,29 @@ pub(super) fn remove(
     Ok(removal.steps)
 }
 
+/// Plans the removal of an image with all its names, as [`remove`] does for one name. Force is not used, because it
+/// would also override a container that is created just now.
+pub(super) fn remove_with_names(
+    catalog: &mut Catalog,
+    id: &Digest,
+    users: Users<'_>,
+) -> Result<Vec<Step>, Failure> {
+    let options = ImageRemoveOptions::default();
+    let names = Vec::from_iter(catalog.references_of(id).into_iter().cloned());
+    if names.is_empty() {
+        return remove(catalog, &id.to_string(), options, users);
+    }
+
+    let mut steps = Vec::new();
+    for name in names {
+        // The last tag of a repository takes the digests along.
+        if catalog.references.contains_key(&name) {
+            steps.extend(remove(catalog, &name.to_string(), options, users)?);
+        }
+    }
+    Ok(steps)
+}
+
 fn remove_named(
     catalog: &mut Catalog,
     name: &str,

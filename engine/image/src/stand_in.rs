@@ -151,6 +151,8 @@ pub(super) fn replace(inner: &Inner, id: &Digest) -> Result<(), Failure> {
         let entry = ImageEntry {
             last_used: old.last_used,
             is_for_tasks: old.is_for_tasks,
+            is_built: old.is_built,
+            deployed_in: old.deployed_in,
             ..ImageEntry::new(*id, document, old.parent, old.last_tag)
         };
         catalog.images.insert(*id, Arc::new(entry));

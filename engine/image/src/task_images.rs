@@ -12,9 +12,8 @@ use crate::digest::Digest;
 use crate::inner::Inner;
 use crate::prune::{protected, remove_by};
 use crate::reference::Reference;
-use crate::remove::remove;
+use crate::remove::remove_with_names;
 use crate::store::ImageStore;
-use crate::types::ImageRemoveOptions;
 
 /// An image of past tasks that nothing on this node needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,13 +51,16 @@ impl ImageStore {
     pub async fn keep_for_user(&self, name: &Reference) -> Result<(), Failure> {
         let inner = Arc::clone(self.inner());
         let found = inner.catalog.load().get(name).cloned();
-        let Some(image) = found.filter(|image| image.is_for_tasks) else {
+        let Some(image) = found.filter(|image| image.is_for_tasks || image.is_built) else {
             return Ok(());
         };
 
         let unmark = move |catalog: &mut Catalog| {
             if let Some(entry) = catalog.images.get_mut(&image.id()) {
-                Arc::make_mut(entry).is_for_tasks = false;
+                let entry = Arc::make_mut(entry);
+                entry.is_for_tasks = false;
+                entry.is_built = false;
+                entry.deployed_in = None;
             }
             Ok(())
         };
@@ -97,18 +99,7 @@ fn remove_unchanged(inner: &Inner, image: &TaskImage) -> Result<Option<u64>, Fai
             return Ok(Vec::new());
         }
 
-        // The image goes with its last name. Force would also override a container that is created just now.
-        let mut steps = Vec::new();
-        let names = Vec::from_iter(catalog.references_of(&image.id).into_iter().cloned());
-        for name in names {
-            if catalog.references.contains_key(&name) {
-                let options = ImageRemoveOptions::default();
-                steps.extend(remove(catalog, &name.to_string(), options, &|id| {
-                    inner.users(id)
-                })?);
-            }
-        }
-        Ok(steps)
+        remove_with_names(catalog, &image.id, &|id| inner.users(id))
     })?;
     Ok((!removed.items.is_empty()).then_some(removed.bytes))
 }

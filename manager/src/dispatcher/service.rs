@@ -273,6 +273,15 @@ impl DispatcherRpc for DispatcherService {
         Ok(Response::new(ReportImagesResponse {}))
     }
 
+    async fn image_needs(
+        &self,
+        request: Request<ControlMessage>,
+    ) -> Result<Response<ControlMessage>, Status> {
+        self.0.caller(&request)?;
+        let answer = self.0.image_needs(&request.get_ref().body).await;
+        answer.map(Response::new)
+    }
+
     async fn report_volumes(
         &self,
         request: Request<ControlMessage>,

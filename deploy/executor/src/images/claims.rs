@@ -1,6 +1,6 @@
 //! The images that this node's tasks need, and the logins with which they came.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ pub(crate) struct Login {
 
 #[derive(Debug, Default)]
 pub(crate) struct ImageClaims {
-    by_image: Mutex<HashMap<String, Weak<()>>>,
+    by_image: Mutex<BTreeMap<String, Weak<()>>>,
     /// The newest comes first. A private registry confirms the image of a past task only with a login.
     logins: Mutex<VecDeque<Login>>,
 }
@@ -43,7 +43,7 @@ impl ImageClaims {
         claim
     }
 
-    /// Returns the names of the claimed images.
+    /// Returns the names of the claimed images, in alphabetical order.
     pub(crate) fn names(&self) -> Vec<String> {
         let by_image = self.by_image.lock();
         let held = by_image

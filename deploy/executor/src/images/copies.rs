@@ -18,19 +18,15 @@ use tokio::sync::{Notify, watch};
 
 use self::keeper::Keeper;
 use super::pulls::Pulls;
+use super::sweep::Sweep;
 
 /// Shortest time between two reports of own images.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Further pause if the managers did not take a report. They may be overloaded.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
-/// Interval at which the node removes old images that were sent for stacks.
-const EXPIRY_PERIOD: Duration = Duration::from_secs(600);
-/// An image must be unneeded at both ends of this time. The first assignments of a manager that has just started
-/// can be from before it has caught up.
-const SECOND_LOOK: Duration = Duration::from_secs(20);
 
 /// `None` until a manager has sent assignments.
-type Assignments = watch::Receiver<Option<ImageAssignments>>;
+pub(super) type Assignments = watch::Receiver<Option<ImageAssignments>>;
 
 /// Names of images that services use, and that this node has yet to look for among its own.
 #[derive(Debug, Default)]
@@ -84,11 +80,12 @@ impl Copies {
     /// Runs until the agent stops. The parts run side by side, because loading a copy takes long.
     pub(crate) async fn run(self) {
         let (latest, assignments) = watch::channel(None);
+        let sweep = Sweep::new(&self.engine, &self.pulls);
         tokio::select! {
             () = self.agent.watch_images(&latest) => {}
             () = self.follow(assignments.clone()) => {}
             () = self.report_own(assignments.clone()) => {}
-            () = self.expire_sent(assignments.clone()) => {}
+            () = sweep.run(assignments.clone()) => {}
             () = Keeper::new(&self).run(assignments) => {}
         }
     }
@@ -110,32 +107,6 @@ impl Copies {
             }
             checked = assigned.check;
         }
-    }
-
-    /// Removes the sent images that the cluster has not needed for long.
-    async fn expire_sent(&self, mut assignments: Assignments) {
-        // Only the managers know which images must stay.
-        while assignments.wait_for(Option::is_some).await.is_ok() {
-            let mut needed = self.needed_names(&assignments);
-            tokio::time::sleep(SECOND_LOOK).await;
-            needed.extend(self.needed_names(&assignments));
-
-            match self.engine.images().remove_expired(needed).await {
-                Ok(names) if names.is_empty() => {}
-                Ok(names) => tracing::info!(?names, "removed unused images of stacks"),
-                Err(failure) => tracing::warn!(%failure, "cannot remove unused images of stacks"),
-            }
-            tokio::time::sleep(EXPIRY_PERIOD).await;
-        }
-    }
-
-    fn needed_names(&self, assignments: &Assignments) -> Vec<String> {
-        let assigned = assignments.borrow().clone().unwrap_or_default();
-        let mut needed = self.pulls.claims.names();
-        needed.extend(assigned.keep.iter().map(|kept| kept.image.name.clone()));
-        needed.extend(assigned.keep.iter().filter_map(KeptImage::exact_name));
-        needed.extend(assigned.check);
-        needed
     }
 
     async fn report_own(&self, mut assignments: Assignments) {

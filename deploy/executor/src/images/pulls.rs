@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
+use shoal_engine::image::Digest;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::{AnyReference, Reference};
 use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry};
@@ -20,6 +21,7 @@ use shoal_manager::FindLogin;
 use shoal_manager_core::cluster::tags::is_denied;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::host_network::IMAGE_PORT;
+use shoal_proto::id::ClusterId;
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
 
@@ -76,6 +78,22 @@ impl Pulls {
         let _ = self.agent.set(agent);
         let finder: Weak<Self> = Arc::downgrade(self);
         self.engine.registry().set_peers(finder);
+    }
+
+    /// Returns `None` until the agent exists.
+    pub(super) fn agent(&self) -> Option<&AgentHandle> {
+        self.agent.get()
+    }
+
+    pub(super) fn cluster(&self) -> ClusterId {
+        self.identity.cluster_id()
+    }
+
+    /// Returns whether a task of this node names an image.
+    pub(crate) fn is_claimed(&self, image: &Digest) -> bool {
+        let store = self.engine.images();
+        let claimed = self.claims.names();
+        claimed.iter().any(|name| store.is_name_of(name, image))
     }
 
     /// Obtains an image if this node does not have it, or if its tag has moved in the registry.

@@ -1,9 +1,11 @@
 //! Lists and deletes everything that the builder keeps, on request and by the rules of `builder.gc`.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shoal_engine_sys::fs;
+use shoal_image::Digest;
 use shoal_kit::blocking;
 use shoal_proto::error::Failure;
 use tokio_util::task::AbortOnDropHandle;
@@ -79,6 +81,34 @@ pub async fn dispensable(services: &Arc<Services>) -> Result<Vec<Usage>, BuildEr
 pub async fn remove(services: &Arc<Services>, entry: Usage) -> Result<bool, BuildError> {
     let services = Arc::clone(services);
     Ok(blocking::try_run(move || delete_one(&services, &entry)).await?)
+}
+
+/// Deletes the results that keep the layers of a removed image on the disk, unless other results lie on them. Deletes
+/// none if the cache must not shrink by itself.
+///
+/// # Errors
+/// Fails if the work panics.
+pub async fn release(services: &Arc<Services>, layers: BTreeSet<Digest>) -> Result<(), BuildError> {
+    if rules(services).is_empty() {
+        return Ok(());
+    }
+
+    let services = Arc::clone(services);
+    let releasing = move || {
+        let results = services.cache.list(&layers).into_iter();
+        let of_image = BTreeSet::from_iter(results.filter(|one| one.is_shared).map(|one| one.id));
+        let mut entries = services.cache.list(&services.images.used_layers());
+        for entry in &mut entries {
+            entry.is_in_use |= !of_image.contains(&entry.id);
+        }
+
+        let now = services.options.clock.now();
+        for entry in plan(entries, &PruneRequest::default(), now, 0) {
+            services.cache.remove(&entry.id);
+        }
+        Ok(())
+    };
+    Ok(blocking::try_run(releasing).await?)
 }
 
 fn list(services: &Services) -> Vec<Usage> {

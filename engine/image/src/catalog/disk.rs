@@ -20,6 +20,7 @@ use imbl::ordmap::DiffItem;
 use imbl::ordset::DiffItem as SetDiffItem;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{Directory, handle_path, replace_file};
+use shoal_proto::id::ClusterId;
 use shoal_proto::time::Timestamp;
 
 use super::{Catalog, ImageEntry};
@@ -83,6 +84,12 @@ struct StoredImage {
     /// Releases before 0.3 drop this field, and the image then counts as a user's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_for_tasks: bool,
+    /// Releases before 0.5 drop this field, and the image then counts as a user's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_built: bool,
+    /// Releases before 0.5 drop this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deployed_in: Option<ClusterId>,
     #[serde(flatten)]
     outline: Outline,
 }
@@ -94,6 +101,8 @@ impl StoredImage {
             last_tag: image.last_tag,
             last_used: image.last_used,
             is_for_tasks: image.is_for_tasks,
+            is_built: image.is_built,
+            deployed_in: image.deployed_in,
             outline: Outline::of(image),
         }
     }
@@ -346,6 +355,8 @@ impl Catalog {
             let entry = ImageEntry {
                 last_used: image.last_used,
                 is_for_tasks: image.is_for_tasks,
+                is_built: image.is_built,
+                deployed_in: image.deployed_in,
                 ..ImageEntry::new(id, document, image.parent, image.last_tag)
             };
             // An older version of Shoal has written no outline. Without a file, the user may still restore it.

@@ -1,4 +1,4 @@
-//! Removes old sent images. Pipelines send one for each commit, and deployers cannot prune.
+//! Removes old sent images that no service has got. Pipelines send one for each commit, and deployers cannot prune.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::reference::Reference;
 use crate::remove::remove;
 use crate::types::ImageRemoveOptions;
 
-/// Number of unused images that each repository keeps. A stack keeps as many revisions.
+/// Number of unused images that each repository keeps.
 const SPARES: usize = 10;
 /// Time after which an unused image expires in any case.
 const LONGEST_LIFE: Duration = Duration::from_secs(7 * 24 * 3600);

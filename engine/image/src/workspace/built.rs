@@ -103,6 +103,7 @@ pub(crate) fn add(
     }
     let mut named = NewImage {
         names: names.clone(),
+        is_built: true,
         ..unnamed(inner, own, parent)?
     };
 

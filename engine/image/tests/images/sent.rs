@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_image::reference::Reference;
-use shoal_image::{Digest, sent};
+use shoal_image::{BuiltImage, Digest, sent};
+use shoal_proto::id::ClusterId;
 
 use super::support::{Fixture, archive, stream};
 
@@ -158,4 +159,61 @@ async fn unused_images_expire() {
     left.sort();
     assert_eq!(host.tags(), left);
     assert_eq!(host.store.layers_usage().count, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_is_sent_again_waits_for_its_next_deployment() {
+    let mut host = Fixture::new();
+    let cluster = ClusterId::from_bits(1);
+    send_whole(&host, "shop", &layer("one")).await;
+    let unmarked = host.store.cluster_images();
+    let noted = host.store.note_deployed(unmarked.clone(), cluster);
+    noted.await.unwrap();
+    host.store.flush();
+    host.reopen();
+    let listed = host.store.cluster_images().remove(0);
+    assert_eq!((listed.deployed_in, listed.is_held), (Some(cluster), false));
+
+    host.clock.advance(HOUR);
+    send_whole(&host, "shop", &layer("one")).await;
+    assert_eq!(host.store.remove_cluster_image(listed).await.unwrap(), None);
+    host.store.note_deployed(unmarked, cluster).await.unwrap();
+    let listed = host.store.cluster_images().remove(0);
+    assert_eq!(listed.deployed_in, None);
+
+    let layers = host.store.remove_cluster_image(listed).await.unwrap();
+    assert_eq!(layers, Some([Digest::of(&layer("one"))].into()));
+    assert_eq!(host.store.layers_usage().count, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_gets_only_builds_without_a_tag_that_nobody_has_loaded() {
+    let host = Fixture::new();
+    let base = host.import("base:1", &layer("base"), &[]).await;
+    let layers = &host.store.resolve(&base.to_string()).unwrap().layers;
+    let build = |author: &str| {
+        let config = json!({"os": "linux", "architecture": "amd64", "author": author});
+        let image = BuiltImage {
+            config: config.as_object().unwrap().clone(),
+            layers: layers.clone(),
+            ..BuiltImage::default()
+        };
+        let names = vec![Reference::parse("app:1").unwrap()];
+        host.store.add_built(vec![image], names, None).unwrap().0.id
+    };
+    let nameless = build("nameless");
+    let loaded = build("loaded");
+    host.load(&host.save(&["app:1"]).await).await.unwrap();
+    let tagged = build("tagged");
+
+    let listed = host.store.cluster_images();
+    assert_eq!(listed.len(), 2);
+    for image in listed {
+        host.store.remove_cluster_image(image).await.unwrap();
+    }
+    let is_left = |id: Digest| host.store.id_of(&id.to_string()).is_ok();
+    assert_eq!(
+        [base, nameless, loaded, tagged].map(is_left),
+        [true, false, true, true]
+    );
 }

@@ -4,6 +4,7 @@
 //! - Only a node knows that it has built or loaded an image, so each kept image begins with a [`report`].
 //! - Copies are stored by digest, also if the service has none. A copy under a tag would hide later builds.
 
+pub mod needs;
 pub mod plan;
 pub mod report;
 #[cfg(test)]
@@ -71,6 +72,12 @@ fn holders(store: &Store, kept: &KeptImage) -> Vec<NodeId> {
         .map(|(node, _)| *node)
         .filter(|node| is_ready(store, *node))
         .collect()
+}
+
+/// Returns whether a ready node has confirmed its copy of an image.
+pub fn has_copy(store: &Store, name: &str) -> bool {
+    let kept = store.kept_image(name);
+    kept.is_some_and(|kept| !holders(store, kept).is_empty())
 }
 
 /// Returns whether a node may load an image from other nodes that it keeps, or needs for moves or backups of volumes.

@@ -1,13 +1,12 @@
-//! Loads the copies that this node keeps, one at a time, and deletes them when they are no longer needed.
+//! Loads the copies that this node keeps, one at a time.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
-use shoal_engine::image::ImageRemoveOptions;
 use shoal_engine::image::reference::Reference;
 use shoal_kit::blocking;
 use shoal_proto::error::Failure;
-use shoal_proto::image::{CopyState, ImageAssignments, ImageReport, KeptImage};
+use shoal_proto::image::{CopyState, ImageReport, KeptImage};
 use tokio::time::Instant;
 
 use super::{Assignments, Copies, tag_of};
@@ -16,15 +15,11 @@ use super::{Assignments, Copies, tag_of};
 const RECHECK: Duration = Duration::from_secs(10);
 /// Longest pause after a failed attempt. Each attempt makes the leader ask all nodes.
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
-/// Time for which a released copy stays, because a removed service is often created again.
-const RELEASED_LIFE: Duration = Duration::from_secs(3600);
 
 pub(super) struct Keeper<'a> {
     copies: &'a Copies,
     /// By the ID of the image: the time of the last failure, and the pause after it.
     failures: HashMap<String, (Instant, Duration)>,
-    /// Exact names of the copies that this daemon has loaded, each with the last time at which it was assigned.
-    loaded: HashMap<String, Instant>,
 }
 
 impl<'a> Keeper<'a> {
@@ -32,7 +27,6 @@ impl<'a> Keeper<'a> {
         Self {
             copies,
             failures: HashMap::new(),
-            loaded: HashMap::new(),
         }
     }
 
@@ -44,9 +38,10 @@ impl<'a> Keeper<'a> {
                 let report = self.keep(kept, assigned.is_alone).await;
                 self.copies.report(report.as_slice()).await;
             }
-            self.release(&assigned).await;
+            self.failures
+                .retain(|id, _| assigned.keep.iter().any(|kept| kept.image.id == *id));
 
-            let has_work = !assigned.keep.is_empty() || !self.loaded.is_empty();
+            let has_work = !assigned.keep.is_empty();
             tokio::select! {
                 changed = assignments.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(RECHECK), if has_work => {}
@@ -87,7 +82,7 @@ impl<'a> Keeper<'a> {
 
     /// Packs or loads an image. Returns the news of a source about its tag; `None` if the copy is simply present.
     async fn advance(
-        &mut self,
+        &self,
         kept: &KeptImage,
         is_alone: bool,
     ) -> Result<Option<ImageReport>, Failure> {
@@ -124,12 +119,8 @@ impl<'a> Keeper<'a> {
         let exact = kept
             .exact_name()
             .ok_or_else(|| Failure::not_found("the image was removed"))?;
-        let is_new = engine.images().id_of(&image.id).is_err();
         pulls.copy(&exact).await?;
         self.pin(&exact).await?;
-        if is_new {
-            self.loaded.insert(exact, Instant::now());
-        }
         Ok(None)
     }
 
@@ -145,41 +136,5 @@ impl<'a> Keeper<'a> {
         };
         let images = self.copies.engine.images().clone();
         blocking::try_run(move || images.pin_digest(&tag, digest)).await
-    }
-
-    /// Deletes old copies, so that deployments do not fill the disk. Images with a tag or a container stay.
-    async fn release(&mut self, assigned: &ImageAssignments) {
-        self.failures
-            .retain(|id, _| assigned.keep.iter().any(|kept| kept.image.id == *id));
-        // Another service may name the same digest with another tag.
-        let digests = HashSet::<&str>::from_iter(
-            assigned
-                .keep
-                .iter()
-                .filter_map(|kept| kept.digest.as_deref()),
-        );
-        for (name, assigned_at) in &mut self.loaded {
-            if name
-                .split_once('@')
-                .is_some_and(|(_, digest)| digests.contains(digest))
-            {
-                *assigned_at = Instant::now();
-            }
-        }
-
-        let images = self.copies.engine.images();
-        let expired = Vec::from_iter(
-            self.loaded
-                .extract_if(|_, assigned_at| assigned_at.elapsed() > RELEASED_LIFE),
-        );
-        for (image, _) in expired {
-            if images
-                .inspect(&image)
-                .is_ok_and(|found| found.repo_tags.is_empty())
-                && let Err(failure) = images.remove(&image, ImageRemoveOptions::default()).await
-            {
-                tracing::debug!(image, %failure, "leaving a released copy to the next prune");
-            }
-        }
     }
 }

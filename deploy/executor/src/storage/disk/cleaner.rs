@@ -1,4 +1,4 @@
-//! Removes images of past tasks and build cache until the disk has enough space.
+//! Removes images of older revisions, images of past tasks and build cache until the disk has enough space.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::DiskWatch;
 use super::plan::{Removal, plan};
 use crate::images::pulls::REGISTRY_TIMEOUT;
+use crate::images::sweep::Sweep;
 
 /// Time after which a registry is asked again for an image that it did not confirm. Registries limit their requests.
 const ASK_AGAIN: Duration = Duration::from_secs(300);
@@ -38,6 +39,11 @@ impl<'a> Cleaner<'a> {
             return;
         }
 
+        self.remove_former_images().await;
+        if !self.needs_space().await {
+            return;
+        }
+
         self.silent.clear();
         let removals = self.observe().await.unwrap_or_else(|error| {
             tracing::warn!("cannot list unused images and build cache: {error:#}");
@@ -54,6 +60,21 @@ impl<'a> Cleaner<'a> {
             if !self.needs_space().await {
                 return;
             }
+        }
+    }
+
+    async fn remove_former_images(&self) {
+        let sweep = Sweep::new(&self.disk.engine, &self.disk.pulls);
+        let former = sweep.sweep().await.unwrap_or_else(|error| {
+            tracing::debug!("keeping the images of older revisions: {error:#}");
+            Vec::new()
+        });
+        for image in former {
+            if !self.needs_space().await {
+                return;
+            }
+            let reason = "only older revisions need it, and the disk is nearly full";
+            sweep.remove(image, reason).await;
         }
     }
 
@@ -88,7 +109,10 @@ impl<'a> Cleaner<'a> {
 
     async fn remove_image(&mut self, image: TaskImage) -> anyhow::Result<()> {
         // A task may arrive while the registry answers.
-        if self.is_claimed(&image) || !self.is_in_registry(&image).await || self.is_claimed(&image)
+        let pulls = &self.disk.pulls;
+        if pulls.is_claimed(&image.id)
+            || !self.is_in_registry(&image).await
+            || pulls.is_claimed(&image.id)
         {
             return Ok(());
         }
@@ -99,12 +123,6 @@ impl<'a> Cleaner<'a> {
             tracing::info!(image = name, bytes, "removed an image to free disk space");
         }
         Ok(())
-    }
-
-    fn is_claimed(&self, image: &TaskImage) -> bool {
-        let store = self.disk.engine.images();
-        let claimed = self.disk.pulls.claims.names();
-        claimed.iter().any(|name| store.is_name_of(name, &image.id))
     }
 
     /// A service may use any name of the image, so each name has to be confirmed.

@@ -3,11 +3,13 @@
 use shoal_proto::codec;
 use shoal_proto::control::ControlResponse;
 use shoal_proto::id::NetworkId;
+use shoal_proto::image::ImageRank;
 use shoal_proto::spec::{Availability, Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::*;
 use crate::cluster::images::in_use;
+use crate::cluster::images::needs::tests::rank;
 use crate::store::newer::LEVEL;
 use crate::testing::{on, overlay};
 
@@ -53,6 +55,22 @@ fn a_rollback_returns_the_whole_stack() {
         (shop.image("app"), shop.service("app").image_since),
         ("app:1", image_since)
     );
+}
+
+#[test]
+fn an_older_revision_of_a_stack_needs_the_image_of_a_pruned_service() {
+    let mut shop = Shop::new();
+    shop.add("old");
+    shop.deploy();
+    shop.omit("old");
+    shop.file.prune = true;
+    shop.deploy();
+    assert_eq!(rank(&shop.world.store, "old:1"), Some(ImageRank::Essential));
+
+    shop.set_image("app", "app:2");
+    shop.deploy();
+    let rank = rank(&shop.world.store, "old:1");
+    assert!(matches!(rank, Some(ImageRank::Former(_))), "{rank:?}");
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! The history of a service, and rollbacks into it.
 
+use shoal_proto::image::ImageRank;
 use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{FailureAction, UpdateOrder};
 
 use super::{Web, spec};
 use crate::cluster::images::in_use;
+use crate::cluster::images::needs::tests::rank;
 use crate::services::revision::current;
 use crate::testing::Fate;
 
@@ -41,6 +43,31 @@ fn the_last_good_spec_and_its_image_outlast_many_bad_ones() {
     web.steer(Steering::RollBackToLastGood);
     assert_eq!(web.state(), "rollback_completed 1 1");
     assert_eq!(history(&web)[9], "14 good");
+}
+
+#[test]
+fn images_lose_their_rank_with_their_revisions() {
+    let mut web = started();
+    (2..=11).for_each(|number| web.deploy(&format!("web:{number}")));
+    (12..=13).for_each(|number| deploy_broken(&mut web, number));
+
+    let rank = |number: u64| rank(&web.world.store, &format!("web:{number}"));
+    assert_eq!(rank(3), None);
+    assert!(rank(4).is_some() && rank(4) <= rank(10));
+    assert!(matches!(rank(10), Some(ImageRank::Former(_))));
+    assert_eq!([11, 12, 13].map(rank), [Some(ImageRank::Essential); 3]);
+}
+
+#[test]
+fn the_last_other_image_stays_essential_after_changes_of_settings() {
+    let mut web = started();
+    web.deploy("web:2");
+    for number in 0..3 {
+        web.world.update(web.id, |spec| {
+            spec.labels.insert("number".into(), number.to_string());
+        });
+    }
+    assert_eq!(rank(&web.world.store, "web:1"), Some(ImageRank::Essential));
 }
 
 #[test]

@@ -1,0 +1,131 @@
+//! Decides what becomes of the node's built and sent images.
+
+use shoal_engine::image::{ClusterImage, ClusterImageOrigin, Digest};
+use shoal_proto::id::ClusterId;
+use shoal_proto::image::{ImageNeed, ImageRank};
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Images that belong to the cluster from now on.
+    pub(super) adopt: Vec<ClusterImage>,
+    pub(super) unneeded: Vec<ClusterImage>,
+    /// Images that may go if the disk fills, in this order.
+    pub(super) former: Vec<ClusterImage>,
+    /// All images that a kept revision names.
+    pub(super) needed: Vec<Digest>,
+}
+
+pub(super) fn plan(
+    images: impl Iterator<Item = (ClusterImage, Option<ImageNeed>)>,
+    cluster: ClusterId,
+) -> Plan {
+    let mut plan = Plan::default();
+    let mut former = Vec::new();
+    for (mut image, need) in images {
+        if let Some(need) = need {
+            plan.needed.push(image.id);
+            if image.deployed_in != Some(cluster) && is_deployed(&image, need) {
+                plan.adopt.push(image.clone());
+                image.deployed_in = Some(cluster);
+            }
+        }
+        if image.deployed_in != Some(cluster) || image.is_held {
+            continue;
+        }
+
+        match need.map(|need| need.rank) {
+            None => plan.unneeded.push(image),
+            Some(ImageRank::Former(time)) => former.push((time, image)),
+            Some(ImageRank::Essential) => {}
+        }
+    }
+
+    former.sort_by_key(|(time, _)| *time);
+    plan.former = former.into_iter().map(|(_, image)| image).collect();
+    plan
+}
+
+/// Returns whether the need shows that the cluster has made the image and deployed it.
+fn is_deployed(image: &ClusterImage, need: ImageNeed) -> bool {
+    match image.origin {
+        ClusterImageOrigin::Built => true,
+        // The image of an older revision may have been sent again just now, for a deployment that is on its way.
+        ClusterImageOrigin::Sent => need.rank == ImageRank::Essential,
+        ClusterImageOrigin::Peer => need.is_own,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ClusterImageOrigin::{Built, Peer, Sent};
+    use ImageRank::{Essential, Former};
+    use shoal_proto::time::Timestamp;
+
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId::from_bits(1);
+
+    fn image(origin: ClusterImageOrigin, deployed_in: Option<ClusterId>) -> ClusterImage {
+        ClusterImage {
+            id: Digest::of(b""),
+            names: BTreeSet::new(),
+            origin,
+            named_at: Timestamp::ZERO,
+            deployed_in,
+            is_held: false,
+        }
+    }
+
+    fn need(rank: ImageRank, is_own: bool) -> Option<ImageNeed> {
+        Some(ImageNeed { rank, is_own })
+    }
+
+    /// Returns whether the image is adopted, is removed at once, and may go under pressure.
+    fn fate(image: ClusterImage, need: Option<ImageNeed>) -> [bool; 3] {
+        let plan = plan([(image, need)].into_iter(), CLUSTER);
+        assert_eq!(plan.needed.len(), usize::from(need.is_some()));
+        [plan.adopt, plan.unneeded, plan.former].map(|images| !images.is_empty())
+    }
+
+    #[test]
+    fn an_image_goes_only_after_a_revision_of_this_cluster_has_named_it() {
+        let old = Former(Timestamp(1));
+        let other = ClusterId::from_bits(2);
+        for (origin, deployed_in, need, expected) in [
+            (Built, None, None, [false; 3]),
+            (Sent, None, None, [false; 3]),
+            (Built, Some(other), None, [false; 3]),
+            (Built, None, need(Essential, false), [true, false, false]),
+            (Built, None, need(old, false), [true, false, true]),
+            (Sent, None, need(old, true), [false; 3]),
+            (Sent, None, need(Essential, false), [true, false, false]),
+            (Peer, None, need(old, false), [false; 3]),
+            (Peer, None, need(old, true), [true, false, true]),
+            (Sent, Some(CLUSTER), need(Essential, true), [false; 3]),
+            (Sent, Some(CLUSTER), need(old, true), [false, false, true]),
+            (Peer, Some(CLUSTER), None, [false, true, false]),
+        ] {
+            let image = image(origin, deployed_in);
+            assert_eq!(fate(image.clone(), need), expected, "{image:?} {need:?}");
+
+            let held = ClusterImage {
+                is_held: true,
+                ..image
+            };
+            assert_eq!(fate(held, need), [expected[0], false, false]);
+        }
+    }
+
+    #[test]
+    fn the_image_of_the_oldest_revision_goes_first() {
+        let images = [(Built, 2), (Sent, 3), (Peer, 1)].map(|(origin, time)| {
+            let need = need(Former(Timestamp(time)), true);
+            (image(origin, Some(CLUSTER)), need)
+        });
+        let former = plan(images.into_iter(), CLUSTER).former;
+        let origins = Vec::from_iter(former.iter().map(|image| image.origin));
+        assert_eq!(origins, [Peer, Built, Sent]);
+    }
+}
