@@ -6,6 +6,7 @@ mod anonymous;
 mod digest;
 mod external;
 mod own_certificates;
+mod rollback;
 mod survey;
 mod volume_options;
 
@@ -70,6 +71,7 @@ impl Admission {
         // whether a guess matches the secret of another stack.
         check_change(caller, &manager.local(), &mut request)?;
         let of_certificates = own_certificates::check(&manager.local(), &request, manager.now())?;
+        Box::pin(rollback::check_images(&self.engine, manager, &request)).await?;
         let asks_registries = !digests.avoids_registries;
         let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
@@ -152,7 +154,8 @@ impl Admission {
             }
         }
         if caller.limits().is_some() {
-            check.rollback(request).await?;
+            let restored = rollback::restored_specs(&manager.local(), request, manager.now());
+            check.rollback(&restored).await?;
         }
         Ok(check.warnings)
     }

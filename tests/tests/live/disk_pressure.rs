@@ -30,6 +30,19 @@ fn leave_free(lab: &Lab, mib: u32) -> anyhow::Result<()> {
     .map(drop)
 }
 
+/// Starts a cluster whose manager has the small disk.
+fn with_small_disk(name: &str, workers: u32) -> anyhow::Result<Lab> {
+    let lab = Lab::up_with(name, 1, workers, &[LIMIT])?;
+    lab.shoal(&["kill", "m1"])?.ok()?;
+    shell(
+        &lab,
+        "cp -a data saved; mount -t tmpfs -o size=200m small data; cp -a saved/. data",
+    )?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    prints(&lab, "node ls", &["Ready"])?;
+    Ok(lab)
+}
+
 /// Leaves build cache, and then the images of past tasks.
 fn use_disk(lab: &Lab) -> anyhow::Result<()> {
     let context = shell(
@@ -74,14 +87,7 @@ fn has_images(lab: &Lab, expected: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn a_filling_disk_loses_only_replaceable_data_and_takes_no_new_tasks() -> anyhow::Result<()> {
-    let lab = Lab::up_with("disk", 1, 0, &[LIMIT])?;
-    lab.shoal(&["kill", "m1"])?.ok()?;
-    shell(
-        &lab,
-        "cp -a data saved; mount -t tmpfs -o size=200m small data; cp -a saved/. data",
-    )?;
-    lab.shoal(&["start", "m1"])?.ok()?;
-    prints(&lab, "node ls", &["Ready"])?;
+    let lab = with_small_disk("disk", 0)?;
     let registry = Registry::start(&lab, "m1", LOCAL, &[])?;
     use_disk(&lab)?;
     lab.ok("m1", "volume create unused")?;
@@ -134,5 +140,73 @@ fn a_filling_disk_loses_only_replaceable_data_and_takes_no_new_tasks() -> anyhow
     has_images(&lab, &["lost", "pulled"])?;
     lab.ok("m1", "volume inspect unused")?;
     drop(registry);
+    lab.down()
+}
+
+/// Builds the stack `shop` with a file of 1 MiB, deploys it on all nodes, and returns the ID of its image.
+fn deploy_build(lab: &Lab) -> anyhow::Result<String> {
+    let deploy = "{mode: global, update_config: {monitor: 100ms}}";
+    let compose =
+        format!("services: {{web: {{build: ., stop_signal: SIGKILL, deploy: {deploy}}}}}");
+    let dockerfile = format!(r#"FROM {}\nCOPY app /\nCMD ["sleep", "999"]"#, image::NAME);
+    let folder = shell(
+        lab,
+        &format!(
+            "mkdir -p shop; cd shop; printf '{dockerfile}' >Dockerfile; echo '{compose}' >compose.yaml
+             head -c 1M /dev/urandom >app; pwd"
+        ),
+    )?;
+    let line = format!("stack deploy --timeout 2m -c {folder}/compose.yaml shop");
+    lab.own_cli("m1", &line)?.ok()?;
+    lab.ok("m1", "image inspect -f {{.Id}} shop-web")
+}
+
+/// Waits until a host has exactly the builds with these numbers, which count from 1.
+fn has_builds(lab: &Lab, host: &str, builds: &[String], numbers: &[usize]) -> anyhow::Result<()> {
+    until(90, "the node has removed builds", || {
+        let listed = lab.ok(host, "images -aq --no-trunc")?;
+        let numbered = (1..).zip(builds);
+        let present = numbered.filter(|(_, id)| listed.contains(id.trim()));
+        let present = Vec::from_iter(present.map(|(number, _): (usize, _)| number));
+        ensure!(present == numbers, "{host} has {present:?}");
+        Ok(())
+    })
+    .map(drop)
+}
+
+#[test]
+fn builds_go_with_their_revisions_and_earlier_from_a_filling_disk() -> anyhow::Result<()> {
+    let lab = with_small_disk("builds", 1)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "swarm update --task-history-limit 1")?;
+    let mut builds = vec![deploy_build(&lab)?];
+    lab.ok("m1", "tag shop-web mine")?;
+    for _ in 2..=12 {
+        builds.push(deploy_build(&lab)?);
+    }
+    let kept = Vec::from_iter(3..=12);
+    has_builds(&lab, "m1", &builds, &[&[1], &kept[..]].concat())?;
+    has_builds(&lab, "w1", &builds, &kept)?;
+
+    leave_free(&lab, 5)?;
+    has_builds(&lab, "m1", &builds, &[1, 11, 12])?;
+    shell(&lab, "rm data/filler")?;
+
+    // Only the worker still has the third and the fourth build.
+    lab.ok("w1", &format!("rmi -f {}", builds[2]))?;
+    for line in [
+        "service rollback --to 3 shop_web",
+        "stack rollback --to 3 shop",
+    ] {
+        let refusal = lab.own_cli("m1", line)?.refused()?;
+        ensure!(refusal.contains("no reachable node has"), "{refusal}");
+    }
+    lab.own_cli("m1", "stack rollback --timeout 2m --to 4 shop")?
+        .ok()?;
+
+    lab.own_cli("m1", "stack rm shop")?.ok()?;
+    has_builds(&lab, "m1", &builds, &[1, 12])?;
+    has_builds(&lab, "w1", &builds, &[])?;
+    lab.ok("m1", &format!("image inspect {}", image::NAME))?;
     lab.down()
 }

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use shoal_engine::registry::Credentials;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
-use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{ImagePolicy, ServiceSpec};
 
 use super::rules::{Keys, Verdict};
@@ -40,15 +38,15 @@ impl<'a> Check<'a> {
         })
     }
 
-    /// Checks the specs to which a deployer's request returns, if it is a rollback.
+    /// Checks the specs to which a deployer's rollback returns.
     ///
     /// A rollback ends an outage, so no advisory may block it, and an admin could change the policy anyway. But a
     /// deployer must not bring back an image whose key or registry has lost the trust.
-    pub(crate) async fn rollback(&mut self, request: &ControlRequest) -> Result<(), Failure> {
-        for spec in restored_specs(&self.store, request) {
+    pub(crate) async fn rollback(&mut self, restored: &[ServiceSpec]) -> Result<(), Failure> {
+        for spec in restored {
             self.policy.max_severity = None;
-            if self.policy.has_rules() && !is_deployed(&self.store, &spec) {
-                self.image_of(&spec).await?;
+            if self.policy.has_rules() && !is_deployed(&self.store, spec) {
+                self.image_of(spec).await?;
             }
         }
         Ok(())
@@ -124,35 +122,4 @@ fn is_deployed(store: &Store, spec: &ServiceSpec) -> bool {
             *task == spec.task
                 || (has_digest(spec) && task.container.image == spec.task.container.image)
         })
-}
-
-/// Returns the specs to which a deployer's rollback returns. The check of its rights has named the revision.
-fn restored_specs(store: &Store, request: &ControlRequest) -> Vec<ServiceSpec> {
-    match request {
-        ControlRequest::RollbackService { id, .. } => {
-            let previous = store
-                .service(*id)
-                .and_then(|one| one.previous_spec.as_deref());
-            Vec::from_iter(previous.cloned())
-        }
-        ControlRequest::SteerService {
-            id,
-            steering: Steering::RollBackTo(number),
-        } => store
-            .service(*id)
-            .into_iter()
-            .flat_map(|service| service.history.iter())
-            .filter(|former| former.revision.number == *number)
-            .map(|former| ServiceSpec::clone(&former.spec))
-            .collect(),
-        ControlRequest::RollbackStack { name, to } => store
-            .stack_by_name(name)
-            .into_iter()
-            .flat_map(|stack| stack.revisions())
-            .filter(|revision| Some(revision.number) == *to)
-            .flat_map(|revision| revision.spec.service_specs())
-            .cloned()
-            .collect(),
-        _ => Vec::new(),
-    }
 }
