@@ -142,6 +142,9 @@ impl Inner {
         node: NodeId,
         image: &str,
     ) -> Result<FindImageResponse, Status> {
+        // A follower can apply a new task, and assign it, before the leader has applied it.
+        let current = self.is_current().await;
+        current.map_err(|failure| Status::unavailable(failure.message))?;
         let store = self.store();
         // The repair of an image knows its digest, but not the tag that tasks have beside it.
         let digest = image.rfind('@').map(|at| &image[at..]);
