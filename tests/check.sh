@@ -87,7 +87,7 @@ skip_the_impossible() {
   [ -n "${SHOAL_TRAEFIK:-}" ] ||
     skip "needs Traefik, which only micromamba installs" 'test(::with_traefik_)'
   [ -n "${SHOAL_RESTIC:-}" ] ||
-    skip "needs restic and rclone, which only micromamba installs" 'binary(live) & test(/^backups::/) - test(::standby::)'
+    skip "needs restic and rclone, which only micromamba installs" 'binary(live) & test(/^(backups|year)::/) - test(::standby::)'
   criu check >/dev/null 2>&1 ||
     skip "'criu check' fails on this kernel" 'test(daemon::checkpoint::) - test(need_experimental_mode)'
   [ -e $cgroup_v2 ] ||

@@ -86,3 +86,4 @@ mod upgrade;
 mod users;
 mod volumes;
 mod why;
+mod year;

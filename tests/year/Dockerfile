@@ -1,0 +1,3 @@
+FROM page:1
+COPY release /release
+RUN head -c 65536 /release >/www/digest
