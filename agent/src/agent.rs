@@ -233,6 +233,7 @@ impl<E: Executor> Agent<E> {
     }
 
     async fn keep_session(&self, shutdown: &CancellationToken) {
+        let started_at = self.options.clock.now();
         let mut worker = self.start_worker(shutdown);
         let mut stored = self.await_boot(&worker);
         // Managers that failed since the last session, in the order of their attempts.
@@ -250,6 +251,7 @@ impl<E: Executor> Agent<E> {
             let context = Context {
                 manager: &manager,
                 options: &self.options,
+                started_at,
                 executor: &self.executor,
                 worker: &mut worker,
                 slack: &mut retry.slack,
@@ -263,9 +265,10 @@ impl<E: Executor> Agent<E> {
             let ended = match (self.options.dialer)(&manager) {
                 Ok(channel) => {
                     let ended = session::run(channel, context).await;
-                    if ended.as_ref().is_err_and(SessionError::is_removal) {
+                    let is_removal = ended.as_ref().is_err_and(SessionError::is_removal);
+                    is_removed |= is_removal;
+                    if is_removal || ended.as_ref().is_err_and(SessionError::is_twin) {
                         worker.forget_all();
-                        is_removed = true;
                     }
                     if ended.as_ref().is_err_and(SessionError::is_overload) {
                         retry.slow_down();

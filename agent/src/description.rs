@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::codec;
 use shoal_proto::error::Failure;
+use shoal_proto::time::Timestamp;
 use shoal_proto::wire::agent_message::Message;
 use shoal_proto::wire::{AgentMessage, Hello};
 use tokio::sync::mpsc;
@@ -19,10 +20,12 @@ const INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) async fn hello(
     executor: &impl Executor,
     options: &AgentOptions,
+    started_at: Timestamp,
 ) -> Result<Hello, Failure> {
     let mut description = executor.describe().await?;
     let credentials = options.identity.current();
     description.level = options.level;
+    description.started_at = started_at;
     description.trust_root_pem = credentials.material.trust_pem.clone();
     description.issuer_subject = credentials.issuer.subject.clone();
     description.issuer_public_key = credentials.issuer.public_key.clone();
@@ -39,6 +42,7 @@ pub(crate) async fn hello(
 pub(crate) async fn follow(
     executor: Arc<impl Executor>,
     options: AgentOptions,
+    started_at: Timestamp,
     mut sent: Hello,
     sender: mpsc::Sender<AgentMessage>,
 ) {
@@ -53,7 +57,7 @@ pub(crate) async fn follow(
             _ = generations.changed() => {}
             _ = tokio::time::timeout(INTERVAL, executor.description_changed()) => {}
         }
-        match hello(&*executor, &options).await {
+        match hello(&*executor, &options, started_at).await {
             Ok(present) if present != sent => sent = present,
             Ok(_) => continue,
             Err(failure) => {

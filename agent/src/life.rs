@@ -444,6 +444,7 @@ mod tests {
         ContainerStatus {
             container_id: "c1".to_owned(),
             pid: 7,
+            check_time: None,
             exit_code,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use shoal_kit::ca_client::{CaError, NODE_REMOVED};
+use shoal_kit::ca_client::{CaError, NODE_REMOVED, NODE_TWIN};
 use shoal_kit::call_format::CallFormat;
 use shoal_kit::reason;
 use shoal_proto::assignment::AssignmentSet;
@@ -14,6 +14,7 @@ use shoal_proto::error::{Failure, chain};
 use shoal_proto::old::packed;
 use shoal_proto::parts::{self, Parts};
 use shoal_proto::sparse::Sparse;
+use shoal_proto::time::Timestamp;
 use shoal_proto::wire;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
@@ -79,6 +80,7 @@ pub(crate) struct Context<'a, E: Executor> {
     /// Address of the manager.
     pub(crate) manager: &'a str,
     pub(crate) options: &'a AgentOptions,
+    pub(crate) started_at: Timestamp,
     pub(crate) executor: &'a Arc<E>,
     pub(crate) worker: &'a mut Worker<E>,
     /// The manager's last `HeartbeatAnswer::slack_ms`.
@@ -102,6 +104,17 @@ impl<E: Executor> Context<'_, E> {
         })
     }
 
+    fn follow_description(
+        &self,
+        sent: wire::Hello,
+        sender: mpsc::Sender<wire::AgentMessage>,
+    ) -> AbortOnDropHandle<()> {
+        let executor = Arc::clone(self.executor);
+        let options = self.options.clone();
+        let following = description::follow(executor, options, self.started_at, sent, sender);
+        AbortOnDropHandle::new(tokio::spawn(following))
+    }
+
     /// Writes to the log that this node has a session again, if it had lost the last one.
     fn log_return(&self) {
         let info = self.info.borrow();
@@ -116,6 +129,11 @@ impl SessionError {
     /// Returns whether the manager has turned the agent away because too many others connect.
     pub(crate) fn is_overload(&self) -> bool {
         matches!(self, Self::Refused(status) if status.code() == tonic::Code::ResourceExhausted)
+    }
+
+    /// Returns whether another machine has this node's identity, and runs its tasks.
+    pub(crate) fn is_twin(&self) -> bool {
+        matches!(self, Self::Refused(status) if status.details() == NODE_TWIN)
     }
 
     /// Returns whether the manager reports that this node was removed from the cluster. The report
@@ -134,7 +152,8 @@ pub(crate) async fn run<E: Executor>(
     channel: Channel,
     context: Context<'_, E>,
 ) -> Result<(), SessionError> {
-    let described = description::hello(&**context.executor, context.options).await;
+    let described =
+        description::hello(&**context.executor, context.options, context.started_at).await;
     let hello = described.map_err(SessionError::Describe)?;
     let channel = CallFormat::first(context.options.level).on(channel);
     let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 * 1024 * 1024);
@@ -153,9 +172,7 @@ pub(crate) async fn run<E: Executor>(
     heartbeats.watch(&client);
     let mut reader = shoal_proto::compact::Reader::default();
     let mut parts = Parts::default();
-    let executor = Arc::clone(context.executor);
-    let following = description::follow(executor, context.options.clone(), hello, sender.clone());
-    let _description = AbortOnDropHandle::new(tokio::spawn(following));
+    let _description = context.follow_description(hello, sender.clone());
     let mut outbox = Outbox::new(&sender, context.reporter);
     loop {
         tokio::select! {

@@ -259,14 +259,13 @@ impl<E: Executor> Worker<E> {
         }
     }
 
-    /// Stops all tasks, because this node was removed from the cluster and other nodes run the
-    /// tasks now.
+    /// Stops all tasks, because this node was removed or is a twin, and other machines run the tasks now.
     pub(crate) fn forget_all(&mut self) {
         if !self.actors.is_empty() {
             let tasks = self.actors.len();
             tracing::warn!(
                 tasks,
-                "this node was removed from the cluster: stopping its tasks"
+                "the cluster has no place for this machine: stopping its tasks"
             );
         }
         self.keep_missing(false);

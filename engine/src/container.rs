@@ -771,6 +771,7 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
         task_labels: record.internal.task_labels.clone(),
         phase: state.phase,
         health: health::status(container),
+        check_time: health::Check::of(&record.config).map(|check| check.verdict_time()),
         pid: state.pid,
         exit_code: (ended || !state.error.is_empty()).then_some(state.exit_code),
         oom_killed: state.oom_killed,

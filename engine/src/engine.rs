@@ -31,10 +31,10 @@ use crate::container::{Containers, TaskContainer, defaults, restore, stop, unsav
 use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
-use crate::task_logs::Archive;
 use crate::oom_score::OomScores;
 use crate::reserve::{self, Reserve};
 use crate::shortage;
+use crate::task_logs::Archive;
 use crate::usage::{self, HostUsage, RunningTask, Usage};
 use crate::volume::{VolumeStore, VolumeStoreOptions};
 use shoal_build::{Builder, BuilderOptions, Worker};
@@ -252,7 +252,6 @@ impl Engine {
 
         let networks = NetworkController::open(network_options(&options, &entropy)).await?;
         let (builder, worker) = open_builder(&options, &images).await?;
-        let task_logs = Archive::open(&options).await?;
 
         let inner = Arc::new(Inner {
             events: Events::new(Arc::clone(&options.clock)),
@@ -267,7 +266,7 @@ impl Engine {
             networks,
             shim_program,
             file_watch: FileWatch::new().map_err(|error| failed("cannot watch files", &error))?,
-            task_logs,
+            task_logs: Archive::open(&options).await?,
             users: Mutex::default(),
             fills: Fills::default(),
             teardowns: Teardowns::default(),

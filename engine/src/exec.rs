@@ -396,7 +396,7 @@ pub(crate) enum Probe {
         /// Beginning of the command's output.
         output: String,
     },
-    /// The command exceeded its time limit and was killed.
+    /// The command exceeded its time limit, and was killed with its children.
     TimedOut {
         /// Beginning of the command's output.
         output: String,
@@ -453,7 +453,7 @@ pub(crate) async fn probe(
         Ok(Ok(exit_code)) => Ok(Probe::Ended { exit_code, output }),
         Ok(Err(error)) => Err(failure(&error)),
         Err(_) => {
-            let _gone = shim.signal(signal::KILL, false).await;
+            let _gone = shim.signal(signal::KILL, true).await;
             Ok(Probe::TimedOut { output })
         }
     };

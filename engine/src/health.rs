@@ -131,6 +131,14 @@ impl Check {
         })
     }
 
+    /// Returns the time after which a container is healthy or unhealthy, unless a check hangs. A long timeout must
+    /// not hide that, so no more than the default counts.
+    pub(crate) fn verdict_time(&self) -> Duration {
+        let round = self.interval.saturating_add(self.timeout.min(TIMEOUT));
+        let retries = round.saturating_mul(u32::try_from(self.retries).unwrap_or(u32::MAX));
+        self.start_period.saturating_add(retries)
+    }
+
     /// Returns the pause before the next check.
     fn pause(&self, status: HealthStatus, since_start: Duration) -> Duration {
         let starting = status == HealthStatus::Starting && since_start < self.start_period;

@@ -31,6 +31,7 @@ pub(crate) mod session;
 pub(crate) mod standing;
 pub(crate) mod streams;
 pub(crate) mod sweep;
+mod twins;
 mod volumes;
 
 use std::collections::HashMap;
@@ -101,6 +102,7 @@ pub(crate) struct SessionHandle {
     /// Level that the cluster had for the node's stored description; `None` until the leader has stored that the
     /// node is ready.
     pub(crate) confirmed_level: Option<u32>,
+    attempts: Arc<Mutex<twins::Attempts>>,
 }
 
 impl SessionHandle {

@@ -18,4 +18,7 @@ pub struct Ailments {
     /// Whether the disk pressure is due to inodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_inodes: bool,
+    /// The largest users of a nearly full disk, with their bytes. The node measures them only every few minutes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disk_users: Vec<(String, u64)>,
 }

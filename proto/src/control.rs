@@ -311,6 +311,13 @@ pub enum Report {
         /// session now.
         session_manager: u64,
     },
+    /// A second machine uses the identity of a node, or with `None` no longer does. Needs `Feature::Upkeep`.
+    NodeTwin {
+        id: NodeId,
+        addr: Option<std::net::IpAddr>,
+        /// Raft id of the manager that holds the session of the first machine.
+        session_manager: u64,
+    },
 }
 
 /// The response to a successful request, with the object after the change.

@@ -97,7 +97,7 @@ sparse_fields! {
 }
 sparse_fields! {
     ContainerStatus:
-    container_id, pid, exit_code
+    container_id, pid, exit_code, check_time
 }
 sparse_fields! {
     TaskSpec:

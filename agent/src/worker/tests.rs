@@ -73,6 +73,7 @@ impl PretendedController {
         ContainerStatus {
             container_id: self.task.to_string(),
             pid: 1,
+            check_time: None,
             exit_code,
         }
     }
@@ -357,6 +358,7 @@ async fn after_a_restart_what_runs_is_adopted_and_what_is_unknown_goes() {
     let running = ContainerStatus {
         container_id: "c".to_owned(),
         pid: 5,
+        check_time: None,
         exit_code: None,
     };
     bench.engine.set(ONE, Observed::Running(running.clone()));

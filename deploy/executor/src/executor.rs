@@ -11,6 +11,7 @@ use shoal_agent::volumes::VolumeDisk;
 use shoal_backup::Worker;
 use shoal_engine::container::{self, OutputKind};
 use shoal_kit::byte_stream::ByteStream;
+use shoal_proto::ailment::Ailments;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{NodeDescription, Task};
@@ -19,6 +20,7 @@ use shoal_proto::time::Timestamp;
 use shoal_proxy::Proxy;
 use tokio::sync::{Mutex, mpsc, watch};
 
+use crate::checkup::Findings;
 use crate::storage::copies::EngineVolumes;
 use crate::task::{Shared, TaskController, container_of, stop_and_remove};
 
@@ -63,11 +65,20 @@ pub(crate) struct EngineExecutor {
     volumes: Arc<EngineVolumes>,
     /// Remembers a change of the disk pressure that comes between two waits.
     pressure: Mutex<watch::Receiver<Option<String>>>,
+    findings: Findings,
+    ailments: Mutex<watch::Receiver<Ailments>>,
 }
 
 impl EngineExecutor {
-    pub(crate) fn new(shared: Shared, servers: Servers, volumes: EngineVolumes) -> Self {
+    pub(crate) fn new(
+        shared: Shared,
+        servers: Servers,
+        volumes: EngineVolumes,
+        findings: Findings,
+    ) -> Self {
         Self {
+            ailments: findings.subscribe().into(),
+            findings,
             pressure: shared.engine.disk_pressure().into(),
             shared: Arc::new(shared),
             servers,
@@ -127,14 +138,17 @@ impl Executor for EngineExecutor {
             exchanges_images: true,
             metrics_addr: self.servers.metrics_addr,
             has_disk_pressure: self.shared.engine.disk_pressure().borrow().is_some(),
+            ailments: self.findings.present().map(Arc::new),
             ..NodeDescription::default()
         })
     }
 
     async fn description_changed(&self) {
         let mut pressure = self.pressure.lock().await;
+        let mut ailments = self.ailments.lock().await;
         tokio::select! {
             () = self.shared.networks.host.changed() => {}
+            _ = ailments.changed() => {}
             _ = pressure.changed() => {}
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Begin with [`start_agent`], which starts every loop of this crate.
 
+mod checkup;
 mod executor;
 mod image_port;
 mod images;

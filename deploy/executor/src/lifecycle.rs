@@ -16,6 +16,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 
+use crate::checkup::{self, Findings};
 use crate::executor::{EngineExecutor, Servers};
 use crate::image_port;
 use crate::images::copies::Copies;
@@ -60,7 +61,13 @@ pub fn start_agent(
     let membership = backups.while_member(Arc::new(volumes()), start.stop.clone());
     start.tracker.spawn(membership);
     let is_image_port_taken = Arc::clone(&servers.is_image_port_taken);
-    let executor = Arc::new(EngineExecutor::new(shared, servers, volumes()));
+    let findings = Findings::default();
+    let executor = Arc::new(EngineExecutor::new(
+        shared,
+        servers,
+        volumes(),
+        findings.clone(),
+    ));
     let (agent, handle) = Agent::new(start.options, executor);
     pulls.set_agent(handle.clone());
 
@@ -78,9 +85,11 @@ pub fn start_agent(
     );
     tracker.spawn(stop.clone().run_until_cancelled_owned(copies.run()));
     if let Some(min_free) = min_free_disk {
-        let disk = DiskWatch::new(engine.clone(), pulls, min_free);
+        let disk = DiskWatch::new(engine.clone(), pulls, min_free, findings.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(disk.run()));
     }
+    let examining = checkup::run(engine.clone(), findings);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(examining));
     let sweeping = logs::run(engine.clone(), handle.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(sweeping));
     tracker.spawn(image_port::run(

@@ -273,6 +273,7 @@ fn status(found: &TaskContainer) -> ContainerStatus {
     ContainerStatus {
         container_id: found.id.clone(),
         pid: found.pid,
+        check_time: found.check_time,
         exit_code: if found.phase.is_running() {
             None
         } else {

@@ -198,6 +198,7 @@ impl FakeController {
             // Other forms than that of real ids would cost more on the way to other nodes.
             container_id: format!("{:0<64}", self.task.short_container_id()),
             pid: 0,
+            check_time: None,
             exit_code,
         }
     }

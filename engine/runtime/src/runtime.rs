@@ -57,9 +57,7 @@ pub(crate) trait Runtime: std::fmt::Debug {
 
     /// Sends a signal to every process of the container.
     fn signal_all(&mut self, _signal: i32) -> Result<(), RuntimeFailure> {
-        Err(wrong_state(
-            "an exec has one process; signal the container to reach all of them",
-        ))
+        Err(wrong_state("only SIGKILL reaches all processes of an exec"))
     }
 
     /// Returns the processes of the container that the kernel has killed for lack of memory.

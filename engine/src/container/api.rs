@@ -256,6 +256,8 @@ pub struct TaskContainer {
     pub task_labels: BTreeMap<String, String>,
     pub phase: Phase,
     pub health: HealthStatus,
+    /// Time after the start by which the health check has a result; `None` without a check.
+    pub check_time: Option<std::time::Duration>,
     /// Process id of the first process; 0 if the container is not running.
     pub pid: u32,
     /// Exit status; `None` if the container has not exited yet.

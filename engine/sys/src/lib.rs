@@ -18,6 +18,7 @@
 
 pub mod cgroup;
 pub mod datagram;
+pub mod family;
 pub mod fs;
 pub mod ip;
 pub mod memory;

@@ -121,6 +121,35 @@ pub(crate) async fn a_killed_health_check_keeps_its_output(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn a_killed_health_check_leaves_no_process(host: Host) -> Host {
+    // The first process never waits for orphans.
+    let mut request = request(&["sleep", "1000"], HostConfig::default());
+    let script = "[ -e /once ] && exit; : >/once; sh -c '/bin/sleep 999; :' | /bin/cat; :";
+    request.config.healthcheck = Some(HealthConfig {
+        test: Some(["CMD-SHELL", script].map(str::to_owned).to_vec()),
+        interval: 100_000_000,
+        timeout: 2_000_000_000,
+        ..HealthConfig::default()
+    });
+    let containers = host.engine.containers();
+    let id = containers.create(None, request).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+
+    let pid = host.inspect(&id).await.state.pid;
+    let processes = || {
+        let all = std::fs::read_dir(format!("/proc/{pid}/root/proc")).unwrap();
+        let names = all.map(|entry| entry.unwrap().file_name());
+        names
+            .filter(|name| name.as_encoded_bytes()[0].is_ascii_digit())
+            .count()
+    };
+    host.until("the check has children", async || processes() > 3)
+        .await;
+    host.until("only the first process is left", async || processes() == 1)
+        .await;
+    host
+}
+
 pub(crate) async fn an_empty_subpath_gets_the_files_of_the_image(host: Host) -> Host {
     let whole = with(|host| host.binds = Some(vec!["parts:/v".to_owned()]));
     assert_eq!(host.run(&["mkdir", "/v/site"], whole).await.0, 0);

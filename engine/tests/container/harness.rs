@@ -90,6 +90,7 @@ const TESTS: &[(&str, Test)] = tests![
     habits::mounts_of_the_user_cover_the_defaults,
     habits::killed_helpers_are_told_at_once,
     habits::a_killed_health_check_keeps_its_output,
+    habits::a_killed_health_check_leaves_no_process,
     habits::an_empty_subpath_gets_the_files_of_the_image,
     habits::a_share_that_is_away_fails_only_the_start,
     habits::a_container_can_serve_its_own_names,

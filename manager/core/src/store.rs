@@ -143,8 +143,7 @@ impl Store {
 
     /// Returns whether a node has reported that its disk is nearly full.
     pub fn has_disk_pressure(&self, id: NodeId) -> bool {
-        let description = self.node(id).and_then(|node| node.description.as_ref());
-        description.is_some_and(|known| known.has_disk_pressure)
+        self.node(id).is_some_and(|node| node.has_disk_pressure())
     }
 
     /// All nodes, ordered by id.

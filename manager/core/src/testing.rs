@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::ailment::Ailments;
 use shoal_proto::control::{AttachmentSpec, ControlRequest, ControlResponse, Report};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{
@@ -187,6 +188,13 @@ impl World {
                 .as_mut()
                 .expect("described")
                 .has_disk_pressure = is_full;
+        });
+    }
+
+    pub(crate) fn ail(&mut self, number: u128, change: impl FnOnce(&mut Ailments)) {
+        self.change_node(number, |node| {
+            let description = node.description.as_mut().expect("described");
+            change(Arc::make_mut(description.ailments.get_or_insert_default()));
         });
     }
 
@@ -635,6 +643,7 @@ pub(crate) fn status(state: TaskState, now: Timestamp) -> TaskStatus {
     let container = ContainerStatus {
         container_id: "c".repeat(64),
         pid: 1,
+        check_time: None,
         exit_code,
     };
     TaskStatus {

@@ -28,7 +28,7 @@ use crate::ca::service::removed;
 use crate::copies::AssignmentStream;
 use crate::dispatcher::framing::{Inbound, Messages};
 use crate::dispatcher::session::{self, Session};
-use crate::dispatcher::{OUTBOUND, SessionHandle, standing, volumes};
+use crate::dispatcher::{OUTBOUND, SessionHandle, standing, twins, volumes};
 use crate::inner::{Inner, unavailable};
 
 /// Time limit for the first message of an agent.
@@ -130,6 +130,12 @@ impl DispatcherService {
         };
         self.check_version(node, hello.seen_version)?;
         let description = decode_description(&hello.description)?;
+        // The agent of this node connects over the loopback interface.
+        let addr = match node == self.0.node_id() {
+            true => self.0.advertise_addr().ip(),
+            false => info.addr.ip(),
+        };
+        twins::check(&self.0, node, addr, &description)?;
         let admission = self.0.dispatcher.overload.admit().await?;
         let (outbound, receiver) = mpsc::channel(OUTBOUND);
         let handle = SessionHandle {
@@ -138,13 +144,9 @@ impl DispatcherService {
             closing: watch::Sender::new(None),
             form: super::Form::of(&hello),
             description,
-            // The agent of this node connects over the loopback interface.
-            addr: if node == self.0.node_id() {
-                self.0.advertise_addr().ip()
-            } else {
-                info.addr.ip()
-            },
+            addr,
             confirmed_level: None,
+            attempts: Arc::new(twins::Attempts::new().into()),
         };
         let expires = info.subject.map(|subject| subject.not_after);
         session::open(&self.0, node, &handle);

@@ -48,7 +48,7 @@ enum Stored {
     },
     /// The leader has refused the description, or the manager is stopping.
     NoNode,
-    Statuses,
+    Other,
 }
 
 /// Reports on their way to the store. `None` means that statuses were refused, or that the manager is stopping.
@@ -144,7 +144,7 @@ impl Session {
                     Some(Stored::NoNode) => {
                         return End::Closed(Status::unavailable("cannot store that the node is ready"));
                     }
-                    Some(Stored::Statuses) | None => {}
+                    Some(Stored::Other) | None => {}
                 },
                 received = inbound.message(), if reading => {
                     let content = match received {
@@ -188,7 +188,12 @@ impl Session {
     ) -> Result<(), End> {
         match content {
             None => {}
-            Some(FromAgent::Heartbeat(_)) => self.answer_heartbeat(),
+            Some(FromAgent::Heartbeat(_)) => {
+                self.answer_heartbeat();
+                if pending.is_empty() {
+                    pending.extend(self.store_twin());
+                }
+            }
             Some(FromAgent::Goodbye(goodbye)) if goodbye.restarting => return Err(End::Restarting),
             Some(FromAgent::Goodbye(_)) => return Err(End::Goodbye),
             Some(FromAgent::Resend(_)) => self.attach().await,
@@ -245,6 +250,28 @@ impl Session {
         storing.boxed()
     }
 
+    /// Returns `None` if the store already says whether the node has a twin.
+    fn store_twin(&self) -> Option<BoxFuture<'static, Option<Stored>>> {
+        let store = &self.inner.raft.cell().load().store;
+        let stored = store.node(self.node)?.status.twin;
+        let addr = self.handle.attempts.lock().twin(stored, self.silence());
+        if addr == stored {
+            return None;
+        }
+
+        let inner = Arc::clone(&self.inner);
+        let report = Report::NodeTwin {
+            id: self.node,
+            addr,
+            session_manager: inner.raft.id(),
+        };
+        let storing = async move {
+            submit(&inner, vec![report]).await?.await.ok()?;
+            Some(Stored::Other)
+        };
+        Some(storing.boxed())
+    }
+
     fn store_statuses(
         &self,
         batch: StatusBatch,
@@ -256,7 +283,7 @@ impl Session {
             submit(&inner, reports).await?.await.ok()?;
             let accepted = message(ToAgent::StatusesAccepted(number));
             outbound.send(Ok(accepted)).await.ok()?;
-            Some(Stored::Statuses)
+            Some(Stored::Other)
         };
         Ok(storing.boxed())
     }

@@ -33,6 +33,8 @@ pub const TOKEN_ROTATED: &[u8] = b"token-rotated";
 pub const TOKEN_UNKNOWN: &[u8] = b"token-unknown";
 /// Status details with which a manager reports that the caller's node was removed from the cluster.
 pub const NODE_REMOVED: &[u8] = b"node-removed";
+/// Status details with which a manager reports that another machine has the caller's identity, and keeps it.
+pub const NODE_TWIN: &[u8] = b"node-twin";
 
 /// The reason why no certificate was issued.
 #[derive(Debug, thiserror::Error)]

@@ -65,6 +65,9 @@ pub struct NodeStatus {
     /// never did.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub cut_off_at: Timestamp,
+    /// Address of a second machine with this node's identity, which gets no session; `None` if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub twin: Option<IpAddr>,
 }
 
 impl NodeStatus {
@@ -122,6 +125,9 @@ pub struct NodeDescription {
     /// `None` for a sound node, and in clusters without [`Feature::Upkeep`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ailments: Option<Arc<Ailments>>,
+    /// Start of the agent, which tells two machines with one identity apart; zero without [`Feature::Upkeep`].
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub started_at: Timestamp,
 }
 
 impl NodeDescription {
@@ -185,6 +191,21 @@ impl Node {
     /// Returns the key that the node wants to use for its tunnel.
     pub fn reported_key(&self) -> Option<PublicKey> {
         self.description.as_ref()?.host_network.as_ref()?.tunnel_key
+    }
+
+    /// Returns whether the node has reported that its disk is nearly full.
+    pub fn has_disk_pressure(&self) -> bool {
+        self.description.iter().any(|own| own.has_disk_pressure)
+    }
+
+    pub fn ailments(&self) -> Option<&Ailments> {
+        self.description.as_ref()?.ailments.as_deref()
+    }
+
+    /// Returns whether the node has reported that its test write fails.
+    pub fn is_unwritable(&self) -> bool {
+        self.ailments()
+            .is_some_and(|own| !own.write_error.is_empty())
     }
 
     /// Returns whether the release on the node is known to have a feature.

@@ -39,6 +39,10 @@ pub struct ContainerStatus {
     pub pid: u32,
     /// Exit code; `None` while the container is running.
     pub exit_code: Option<i32>,
+    /// Time after its start by which the container's health check has a result; `None` without a check. The image may
+    /// define the check, so only the node knows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check_time: Option<std::time::Duration>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

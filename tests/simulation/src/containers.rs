@@ -90,6 +90,7 @@ impl Container {
         ContainerStatus {
             container_id: self.task.id.to_string(),
             pid: u32::from(exit_code.is_none()),
+            check_time: None,
             exit_code,
         }
     }

@@ -113,6 +113,11 @@ fn a_filling_disk_loses_only_replaceable_data_and_takes_no_new_tasks() -> anyhow
     leave_free(&lab, 5)?;
     has_images(&lab, &["lost", "pulled"])?;
     prints(&lab, "node ls", &["Ready", "the disk is nearly full"])?;
+    prints(
+        &lab,
+        "node inspect --pretty m1",
+        &["largest: other files", "images"],
+    )?;
     prints(&lab, "info --format {{.Warnings}}", &["30 MiB are needed"])?;
     prints(
         &lab,

@@ -77,6 +77,7 @@ mod routes;
 mod sent_images;
 mod service;
 mod shop;
+mod sick_nodes;
 mod signatures;
 mod software;
 mod stacks;

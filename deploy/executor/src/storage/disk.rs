@@ -10,6 +10,7 @@
 mod cleaner;
 mod limit;
 mod plan;
+mod users;
 
 use std::io;
 use std::sync::Arc;
@@ -20,16 +21,20 @@ use shoal_engine::Engine;
 use self::cleaner::Cleaner;
 pub use self::limit::MinFree;
 use self::limit::{Shortage, Space};
+use crate::checkup::Findings;
 use crate::images::pulls::Pulls;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between two attempts to free space. Each one measures the whole build cache.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause between two searches for the largest users. Each one reads the size of every file of the volumes.
+const USERS_INTERVAL: Duration = Duration::from_mins(10);
 
 pub(crate) struct DiskWatch {
     engine: Engine,
     pulls: Arc<Pulls>,
     min_free: MinFree,
+    findings: Findings,
 }
 
 /// The images may be on another file system than the rest of the data root.
@@ -39,17 +44,27 @@ struct Shortages {
 }
 
 impl DiskWatch {
-    pub(crate) const fn new(engine: Engine, pulls: Arc<Pulls>, min_free: MinFree) -> Self {
+    pub(crate) const fn new(
+        engine: Engine,
+        pulls: Arc<Pulls>,
+        min_free: MinFree,
+        findings: Findings,
+    ) -> Self {
         Self {
             engine,
             pulls,
             min_free,
+            findings,
         }
     }
 
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        tokio::join!(self.measure_regularly(), self.clean_under_pressure());
+        tokio::join!(
+            self.measure_regularly(),
+            self.clean_under_pressure(),
+            self.name_users()
+        );
     }
 
     async fn measure_regularly(&self) {
@@ -73,6 +88,22 @@ impl DiskWatch {
         }
     }
 
+    async fn name_users(&self) {
+        let mut pressure = self.engine.disk_pressure();
+        while pressure.wait_for(Option::is_some).await.is_ok() {
+            match users::largest(&self.engine).await {
+                Ok(users) => self.findings.change(|own| own.disk_users = users),
+                Err(error) => {
+                    tracing::warn!("cannot find the largest users of the disk: {error:#}")
+                }
+            }
+            let _ = tokio::time::timeout(USERS_INTERVAL, pressure.changed()).await;
+            if pressure.borrow().is_none() {
+                self.findings.change(|own| own.disk_users.clear());
+            }
+        }
+    }
+
     /// Measures the disk, and begins or ends the pressure.
     async fn measure(&self) -> io::Result<Shortages> {
         let engine = self.engine.clone();
@@ -88,6 +119,8 @@ impl DiskWatch {
     }
 
     fn report(&self, shortage: Option<Shortage>) {
+        let lacks_inodes = matches!(shortage, Some(Shortage::Inodes { .. }));
+        self.findings.change(|own| own.lacks_inodes = lacks_inodes);
         let warning = shortage.map(|shortage| {
             format!("the disk is nearly full, so this node takes no new tasks: {shortage}")
         });

@@ -133,6 +133,7 @@ fn container_parts(dir: &Path) -> Result<Parts, RuntimeFailure> {
         dir: dir.to_owned(),
         runtime: crate::for_container(dir, &config),
         options: ServerOptions {
+            is_exec: false,
             patient: config.serves_client,
             ends_with_clients: config.serves_client,
             stdin_once: config.stdin_once,
@@ -195,6 +196,7 @@ fn exec_parts(dir: &Path) -> Result<Parts, RuntimeFailure> {
         dir: dir.to_owned(),
         runtime: crate::for_exec(dir, &config, &container),
         options: ServerOptions {
+            is_exec: true,
             patient: true,
             ends_with_clients: false,
             stdin_once: true,

@@ -101,7 +101,7 @@ pub enum Request {
     Signal {
         signal: i32,
         /// Whether the signal goes to every process in the container's cgroup, not only to the init
-        /// process.
+        /// process. An exec takes only `SIGKILL` so, for its process and all descendants.
         all: bool,
     },
     Resize {

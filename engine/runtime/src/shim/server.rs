@@ -61,6 +61,7 @@ const KILL: i32 = rustix::process::Signal::KILL.as_raw();
 /// Settings for the process's standard streams, from the configuration of the container or exec.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ServerOptions {
+    pub(super) is_exec: bool,
     /// Whether the shim waits for slow clients instead of disconnecting them. True for an exec and
     /// for the step of a build, which exist only for their client.
     pub(super) patient: bool,

@@ -4,6 +4,8 @@
 //! Agents repeat reports that were not accepted, and one bad report must not block the others of
 //! its batch.
 
+use std::net::IpAddr;
+
 use shoal_proto::cause::Cause;
 use shoal_proto::control::Report;
 use shoal_proto::id::{NodeId, TaskId};
@@ -57,6 +59,7 @@ fn change(
                 since: since(old, NodeState::Ready, now),
                 restarting: false,
                 silent: false,
+                twin: old.twin,
             };
             let patch = NodePatch {
                 status: Some(status),
@@ -70,23 +73,7 @@ fn change(
             state,
             message,
             session_manager,
-        } => {
-            let old = &store.node(*id)?.status;
-            if !matches!(state, NodeState::Down | NodeState::Disconnected) {
-                return None;
-            }
-
-            let status = NodeStatus {
-                state: *state,
-                message: message.clone(),
-                session_manager: None,
-                since: since(old, *state, now),
-                restarting: false,
-                silent: false,
-                ..old.clone()
-            };
-            Some(patch_session(*id, *session_manager, status))
-        }
+        } => gone(store, *id, (*state, message), *session_manager, now),
         Report::NodeSilent {
             id,
             is_overdue,
@@ -110,7 +97,45 @@ fn change(
             id,
             session_manager,
         } => restarting(store, *id, *session_manager),
+        Report::NodeTwin {
+            id,
+            addr,
+            session_manager,
+        } => twin(store, *id, *addr, *session_manager),
     }
+}
+
+fn gone(
+    store: &Store,
+    id: NodeId,
+    (state, message): (NodeState, &str),
+    session_manager: u64,
+    now: Timestamp,
+) -> Option<Change> {
+    let old = &store.node(id)?.status;
+    if !matches!(state, NodeState::Down | NodeState::Disconnected) {
+        return None;
+    }
+
+    let status = NodeStatus {
+        state,
+        message: message.to_owned(),
+        session_manager: None,
+        since: since(old, state, now),
+        restarting: false,
+        silent: false,
+        ..old.clone()
+    };
+    Some(patch_session(id, session_manager, status))
+}
+
+fn twin(store: &Store, id: NodeId, twin: Option<IpAddr>, session_manager: u64) -> Option<Change> {
+    let old = ready_status(store, id, session_manager)?;
+    let status = NodeStatus {
+        twin,
+        ..old.clone()
+    };
+    (status != *old).then(|| patch_session(id, session_manager, status))
 }
 
 fn restarting(store: &Store, id: NodeId, session_manager: u64) -> Option<Change> {

@@ -152,7 +152,7 @@ impl Dirty {
         self.nodes.insert(id);
         self.capacity = true;
         // The reaper has spared a task of each slot while the disk was full.
-        if before.is_some_and(has_disk_pressure) {
+        if before.is_some_and(Node::has_disk_pressure) {
             self.slots
                 .extend(store.tasks_of_node(id).map(|task| SlotKey::of(task)));
         }
@@ -267,7 +267,7 @@ impl Dirty {
             && after.desired_state == TaskState::Ready
             && service.is_some_and(|service| service.spec.mode.is_job());
         // On a full disk, the reaper has spared the predecessor until now.
-        let has_stayed = moved && node.flatten().is_some_and(has_disk_pressure);
+        let has_stayed = moved && node.flatten().is_some_and(Node::has_disk_pressure);
         if (!same && !well) || may_start || takes_over || has_stayed {
             self.slots.insert(SlotKey::of(after));
         }
@@ -422,14 +422,9 @@ fn matters(old: &Node, new: &Node) -> bool {
         || words(old) != words(new)
         || offers(old) != offers(new)
         || crate::network::hosts::lacks_contacts(old) != crate::network::hosts::lacks_contacts(new)
-        || has_disk_pressure(old) != has_disk_pressure(new)
+        || old.has_disk_pressure() != new.has_disk_pressure()
+        || old.is_unwritable() != new.is_unwritable()
         || (old.ingress_address.is_some() && new.ingress_address.is_none())
-}
-
-fn has_disk_pressure(node: &Node) -> bool {
-    node.description
-        .as_ref()
-        .is_some_and(|known| known.has_disk_pressure)
 }
 
 fn as_node(object: &Object) -> Option<&Node> {

@@ -130,3 +130,29 @@ fn a_job_runs_again_on_its_only_node() {
     wait(&mut world);
     assert_eq!(world.running(id).len(), 1, "{}", world.show(id));
 }
+
+#[test]
+fn a_node_that_cannot_write_keeps_its_tasks_and_takes_no_others() {
+    let mut world = World::new(1);
+    let web = world.create(replicated("web", 2));
+    world.run();
+    let before = world.running(web);
+
+    world.ail(1, |own| own.write_error = "read-only".into());
+    world.update(web, |spec| image(spec, "web:2"));
+    wait(&mut world);
+    assert_eq!(world.running(web), before);
+
+    // Unlike on a full disk, a failed task does not return to its node.
+    crash(&mut world, web);
+    assert_eq!(world.running(web).len(), 1);
+    let shown = world.show(web);
+    assert!(
+        shown.contains("1 node has a disk that takes no writes"),
+        "{shown}"
+    );
+
+    world.ail(1, |own| own.write_error.clear());
+    wait(&mut world);
+    assert_eq!(world.running(web).len(), 2);
+}

@@ -90,6 +90,7 @@ const fn filter_name(obstacle: &Obstacle) -> &'static str {
         Obstacle::Image => "image",
         Obstacle::Port(_) => "port",
         Obstacle::MaxReplicas => "max-replicas",
+        Obstacle::Unwritable => "unwritable",
         Obstacle::Disk => "disk",
     }
 }

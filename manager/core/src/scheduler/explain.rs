@@ -19,6 +19,7 @@ pub(super) enum Obstacle {
     Image,
     Port(String),
     MaxReplicas,
+    Unwritable,
     Disk,
 }
 
@@ -140,6 +141,10 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
         return Some((Obstacle::MaxReplicas, 0));
     }
 
+    if candidate.node.is_unwritable() {
+        return Some((Obstacle::Unwritable, 0));
+    }
+
     // A slot may stay on a full disk, so any other obstacle is the better explanation.
     candidate.has_disk_pressure.then_some((Obstacle::Disk, 0))
 }
@@ -195,6 +200,7 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
             let lack = if many { "lack" } else { "lacks" };
             format!("{nodes} {lack} image {}", needs.image)
         }
+        Obstacle::Unwritable => format!("{nodes} {have} a disk that takes no writes"),
         Obstacle::Disk => format!("{nodes} {have} a nearly full disk"),
         Obstacle::Port(port) => format!("{nodes} {have} port {port} in use"),
         Obstacle::MaxReplicas => {

@@ -139,6 +139,7 @@ impl Candidate {
     pub(super) fn suits(&self, needs: &Needs) -> bool {
         self.ready
             && !self.has_disk_pressure
+            && !self.node.is_unwritable()
             && !self.lacks_image
             && needs.release.is_on(&self.node)
             && self.missing_plugin(needs).is_none()
@@ -389,10 +390,7 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
     Candidate {
         node: Arc::clone(node),
         ready: ready && node.description.is_some(),
-        has_disk_pressure: node
-            .description
-            .as_ref()
-            .is_some_and(|known| known.has_disk_pressure),
+        has_disk_pressure: node.has_disk_pressure(),
         nano_cpus,
         memory_bytes,
         taken_generic: BTreeMap::new(),

@@ -12,11 +12,6 @@ fn takes_tasks(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
-fn has_disk_pressure(node: &Node) -> bool {
-    let description = node.description.as_ref();
-    description.is_some_and(|known| known.has_disk_pressure)
-}
-
 impl Store {
     /// Returns whether a task moves by default if all replicas of its service share a node. An upgrade starts no
     /// moves, so this holds only in clusters that were founded with the rule.
@@ -34,7 +29,7 @@ impl Store {
 
         let goes_on = |old: &&Node| {
             old.spec.labels == after.spec.labels
-                && (!has_disk_pressure(old) || has_disk_pressure(after))
+                && (!old.has_disk_pressure() || after.has_disk_pressure())
         };
         let begun = Steady {
             since: now,

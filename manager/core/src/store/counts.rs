@@ -15,8 +15,10 @@ use super::relation::Relation;
 
 /// Time for which a task may stay in one state before its start.
 const PATIENCE: Duration = Duration::from_mins(2);
-/// The same for a pull, and for a start beyond the times of its health check. The node reports their failures.
+/// The same for a pull, and for a start whose node has not told the time of its health check.
 const NODE_PATIENCE: Duration = Duration::from_mins(15);
+/// Time in which the result of a health check reaches the store.
+const REPORT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Counters by key, without those that are zero.
 #[derive(Debug, Clone, PartialEq)]
@@ -108,10 +110,16 @@ fn is_wanted(task: &Task) -> bool {
 
 /// Returns the time after which a task that has not moved on is late; `None` if it has no step to take.
 pub(crate) fn start_deadline(task: &Task) -> Option<Timestamp> {
+    let check_time = task
+        .status
+        .container
+        .as_ref()
+        .and_then(|own| own.check_time);
     let patience = match task.status.state {
         // A prepared task waits for its turn, however long the task before it takes to stop.
         state if state >= task.desired_state || !is_wanted(task) => return None,
         TaskState::Preparing => NODE_PATIENCE,
+        TaskState::Starting if let Some(time) = check_time => time.saturating_add(REPORT_PATIENCE),
         TaskState::Starting => {
             let checks = task.spec.container.healthcheck.iter();
             let times = checks.flat_map(|check| [check.start_period, check.interval]);

@@ -51,6 +51,7 @@ impl Case {
 
     fn live(mut self, confirmed_level: Option<u32>) -> Self {
         let handle = SessionHandle {
+            attempts: Arc::new(crate::dispatcher::twins::Attempts::new().into()),
             id: 1,
             outbound: mpsc::channel(1).0,
             closing: watch::Sender::new(None),

@@ -1,6 +1,6 @@
 //! Handles the requests that clients send to the shim.
 
-use shoal_engine_sys::{pty, signal};
+use shoal_engine_sys::{family, pty, signal};
 
 use super::connection::Mode;
 use super::{KILL, LONG_RUNNING, Server};
@@ -118,15 +118,20 @@ impl Server {
                 return Ok(());
             }
         }
-        if all {
+        let is_family = all && number == KILL && self.options.is_exec;
+        if all && !is_family {
             return self.runtime.signal_all(number);
         }
         let gone = || RuntimeFailure::new(FailureKind::WrongState, "the process has exited");
-        let (_, handle) = self
+        let (pid, handle) = self
             .init
             .as_ref()
             .filter(|_| self.ended.is_none())
             .ok_or_else(gone)?;
+        if is_family {
+            family::kill(*pid);
+            return Ok(());
+        }
         signal::send(handle, number).map_err(|error| match error.raw_os_error() {
             Some(ESRCH) => gone(),
             _ => RuntimeFailure::other(format!("cannot send signal {number}: {error}")),

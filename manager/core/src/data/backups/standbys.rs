@@ -99,12 +99,9 @@ fn choose(
 
     while kept.len() < count {
         let is_free = |node: &&Arc<Node>| {
-            let is_full = node
-                .description
-                .as_ref()
-                .is_some_and(|one| one.has_disk_pressure);
             store.takes_tasks(node.id)
-                && !is_full
+                && !node.has_disk_pressure()
+                && !node.is_unwritable()
                 && kept.iter().all(|one| one.id != node.id)
                 && fits(node)
         };

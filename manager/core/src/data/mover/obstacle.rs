@@ -147,6 +147,9 @@ fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String
             "the disk of {node} is almost full: make room there"
         ));
     }
+    if store.node(to).is_some_and(|node| node.is_unwritable()) {
+        return Err(format!("{node} cannot write to its disk"));
+    }
 
     // The target of a running move holds its tasks back, so they create no namesake.
     let is_target = group.moving().is_some_and(|moving| moving.to == to);

@@ -85,7 +85,7 @@ fn facts(object: &Object) -> Vec<Fact<'_>> {
             Fact::Role(node.spec.role),
             Fact::State(node.status.state),
             Fact::Suspect(node.status.is_suspect()),
-            Fact::DiskPressure(node.description.iter().any(|own| own.has_disk_pressure)),
+            Fact::DiskPressure(node.has_disk_pressure()),
         ],
         Object::Service(service) => vec![
             Fact::Image(&service.spec.task.container.image),

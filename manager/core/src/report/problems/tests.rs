@@ -325,3 +325,21 @@ fn a_look_reads_no_slot_that_merely_starts_or_has_recovered_long_ago() {
     recover(&mut world);
     crate::store::check_indexes(&world.store);
 }
+
+#[test]
+fn a_hanging_health_check_is_a_problem_after_the_time_that_its_node_names() {
+    let mut world = World::new(1);
+    world.fates.insert("web:1".into(), Fate::Hangs);
+    let web = world.create(replicated("web", 1));
+    world.run();
+    world.report_change(&world.runnable(web)[0], |status| {
+        status.state = TaskState::Starting;
+        status.container.get_or_insert_default().check_time =
+            Some(std::time::Duration::from_secs(40));
+    });
+
+    world.pass(45);
+    assert_eq!(world.problems(), NONE);
+    world.pass(10);
+    assert_eq!(world.problems(), ["replicas:web"]);
+}

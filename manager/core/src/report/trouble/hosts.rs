@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_proto::ailment::Ailments;
 use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Node;
@@ -10,6 +11,7 @@ use super::{Kind, Trouble, nodes};
 use crate::network::encryption;
 use crate::network::hosts::{answers_probes, data_address, report};
 use crate::network::old::{admits, is_too_old_for};
+use crate::scheduler::bytes;
 use crate::store::Store;
 
 /// The node goes by its id, because only a look at all nodes tells whether its name is unique.
@@ -31,9 +33,8 @@ pub(super) fn of_named(store: &Store, node: &Node, name: &str) -> Vec<Trouble> {
             format!("suspect: {}", node.status.message),
         );
     }
-    if node.status.is_responsive() && node.description.iter().any(|own| own.has_disk_pressure) {
-        let detail = "the disk is nearly full, so the node takes no new tasks: free some space";
-        host.add(Kind::Disk, detail);
+    if node.status.is_responsive() {
+        host.check_machine(node.ailments().unwrap_or(&Ailments::default()));
     }
     if let Some(network) = report(node).filter(|_| answers_probes(node)) {
         host.check_network(network);
@@ -53,6 +54,32 @@ impl Host<'_> {
     fn add(&mut self, kind: Kind, detail: impl Into<String>) {
         let trouble = nodes::about(self.node, self.name, kind);
         self.found.push(trouble.with_detail(detail));
+    }
+
+    fn check_machine(&mut self, ailments: &Ailments) {
+        if let Some(addr) = self.node.status.twin {
+            let detail = format!(
+                "the machine at {addr} has the same identity, and gets no tasks: turn it off"
+            );
+            self.add(Kind::Twin, detail);
+        }
+        if self.node.is_unwritable() {
+            let error = &ailments.write_error;
+            let detail = format!("{error}; the node takes no new tasks: repair the disk");
+            self.add(Kind::Unwritable, detail);
+        }
+        if self.node.has_disk_pressure() {
+            self.add(Kind::Disk, describe_pressure(ailments));
+        }
+        if ailments.lacks_memory {
+            let detail = "the kernel has killed a process within the last hour, because the node had no memory \
+                          left: set reservations and limits, or add memory";
+            self.add(Kind::NodeMemory, detail);
+        }
+        if ailments.lacks_processes {
+            let detail = "few further processes can start: give the service that has the most a --limit-pids";
+            self.add(Kind::Processes, detail);
+        }
     }
 
     fn check_network(&mut self, network: &HostNetwork) {
@@ -147,6 +174,23 @@ impl Host<'_> {
             return;
         };
         self.add(Kind::Encryption, detail);
+    }
+}
+
+fn describe_pressure(ailments: &Ailments) -> String {
+    if ailments.lacks_inodes {
+        return "the disk has few inodes left, so the node takes no new tasks: remove small files"
+            .to_owned();
+    }
+
+    let fact = "the disk is nearly full, so the node takes no new tasks: free some space";
+    let users = ailments
+        .disk_users
+        .iter()
+        .map(|(name, size)| format!("{name} {}", bytes(i64::try_from(*size).unwrap_or(i64::MAX))));
+    match Vec::from_iter(users).join(", ") {
+        users if users.is_empty() => fact.to_owned(),
+        users => format!("{fact} (largest: {users})"),
     }
 }
 

@@ -65,7 +65,7 @@ impl Row {
 
 kinds! {
     /// Tasks are missing, and one has failed, cannot start, or gets no replacement. A task that hangs counts after two
-    /// minutes; in a pull or before its first health check, after 15.
+    /// minutes, in a pull after 15, and in its health check after the start period and the retries.
     TasksMissing = Warn, Replicas, health: Health::Degraded, doctor: SERVICE_DEGRADED;
     /// Tasks are missing, and none runs.
     AllTasksMissing = Bad, Replicas, health: Health::Down, doctor: SERVICE_DOWN;
@@ -112,8 +112,16 @@ kinds! {
     NodeDown = Bad, NodeLost, health: Health::Down, doctor: NODE_DOWN;
     /// A node is silent, but not down yet.
     NodeSilent = Warn, NodeLost, health: Health::Impaired, node: "suspect";
-    /// The [disk](../operate/disk-space.md) of a node is too full for new tasks.
+    /// [Two machines](../machines/sick-nodes.md#two-machines-with-one-identity) use the identity of a node.
+    Twin = Warn, Twin, health: Health::Impaired, node: "twin", doctor: NODE_SICK;
+    /// A [test write](../machines/sick-nodes.md#a-disk-that-takes-no-writes) to the disk of a node fails.
+    Unwritable = Bad, Unwritable, health: Health::Impaired, node: "unwritable", doctor: NODE_SICK;
+    /// The [disk](../operate/disk-space.md) of a node has too few bytes or inodes left for new tasks.
     Disk = Warn, Disk, health: Health::Impaired, node: "disk", doctor: Check::own("disk-full").released_as(Bad);
+    /// Within the last hour, the kernel has killed a process because the node [had no memory](../machines/memory.md).
+    NodeMemory = Warn, NodeMemory, health: Health::Impaired, node: "memory", doctor: NODE_SICK;
+    /// A node, or its containers together, use 90 % of the possible processes. It is over at 80 %.
+    Processes = Warn, Processes, health: Health::Impaired, node: "processes", doctor: NODE_SICK;
 
     /// A [path between nodes](../networks/node-networks.md#problems) is blocked.
     PathBlocked = Warn, NodeFault, health: Health::Impaired, node: "blocked", doctor: NODE_FAULT;
@@ -212,6 +220,7 @@ checks! {
     MAJORITY = of_problem("majority-at-risk"),
         "the loss of one more manager stops the cluster: bring the missing ones back";
     NODE_DOWN = of_problem("node-down"), "a node is down, or the other managers cannot reach it";
+    NODE_SICK = of_problem("node-sick"), "a node cannot write, lacks memory or processes, or has a twin";
     NODE_FAULT = of_problem("node-fault"), "a node cannot serve a port, a route or a network";
     NETWORK_FULL = of_problem("network-full"),
         "an overlay network has used 80 % of its addresses, and does not grow by itself";

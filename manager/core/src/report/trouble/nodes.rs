@@ -92,6 +92,13 @@ pub(super) fn about(node: &Node, name: &str, kind: Kind) -> Trouble {
             "is a manager with another state than the leader",
             doctor::COMMAND,
         ),
+        Kind::Twin => with(
+            "has a twin: a second machine uses its identity",
+            "systemctl disable --now shoal # on the second machine",
+        ),
+        Kind::Unwritable => with("cannot write to its disk", &format!("dmesg # on {name}")),
+        Kind::NodeMemory => with("has run out of memory", &format!("shoal stats # on {name}")),
+        Kind::Processes => with("is short of processes", &format!("shoal stats # on {name}")),
         Kind::Disk => with(
             "is short of disk space",
             &format!("shoal system df # on {name}"),

@@ -168,6 +168,23 @@ fn the_kills_of_a_tasks_processes_are_no_trouble_once_its_node_says_so() {
     assert_eq!(find(&world.store, &outside, world.now), []);
 }
 
+#[test]
+fn a_full_disk_names_its_users_or_its_inodes() {
+    let (mut world, outside) = scenes::raise(Kind::Disk);
+    let detail = |world: &World| find(&world.store, &outside, world.now).remove(0).detail;
+    let users = [("volume rows", 3 << 30), ("images", 5 << 20)];
+    world.ail(1, |own| {
+        own.disk_users = users.map(|(name, bytes)| (name.to_owned(), bytes)).into();
+    });
+    assert!(
+        detail(&world).ends_with("(largest: volume rows 3GiB, images 5MiB)"),
+        "{}",
+        detail(&world)
+    );
+    world.ail(1, |own| own.lacks_inodes = true);
+    assert!(detail(&world).contains("few inodes"));
+}
+
 const HEAD: &str = "| kind | urgency | condition | state | `service why` | doctor | other names |";
 
 fn line(kind: Kind, text: &str) -> String {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::ailment::Ailments;
 use shoal_proto::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::backup::check::{Checks, Inspection};
 use shoal_proto::backup::{
@@ -89,9 +90,18 @@ fn node() -> Object {
     let mut node = Node::default();
     node.status.silent = true;
     node.status.cut_off_at = Timestamp(1);
+    node.status.twin = Some([10, 1, 0, 1].into());
     node.description = Some(NodeDescription {
         exchanges_images: true,
         has_disk_pressure: true,
+        started_at: Timestamp(1),
+        ailments: Some(Arc::new(Ailments {
+            write_error: "read-only".into(),
+            lacks_memory: true,
+            lacks_processes: true,
+            lacks_inodes: true,
+            disk_users: vec![("images".into(), 1)],
+        })),
         metrics_addr: Some(([0, 0, 0, 0], 9323).into()),
         level: 2,
         named_resources: [("gpu".into(), ["a".into()].into())].into(),
@@ -206,6 +216,7 @@ fn task() -> Object {
     task.status.is_out_of_service = true;
     task.status.is_shortage = true;
     task.status.is_starving = true;
+    task.status.container.get_or_insert_default().check_time = Some(Duration::from_secs(1));
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

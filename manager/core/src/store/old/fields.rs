@@ -169,6 +169,7 @@ impl Restrict for NodeDescription {
         }
         if !Feature::Upkeep.is_in(level) {
             self.ailments = None;
+            self.started_at = Timestamp::ZERO;
         }
         if !Feature::MetricsDiscovery.is_in(level) {
             self.metrics_addr = None;
@@ -316,6 +317,9 @@ impl Restrict for NodeStatus {
         if !Feature::ReturningNodes.is_in(level) {
             self.cut_off_at = Timestamp::ZERO;
         }
+        if !Feature::Upkeep.is_in(level) {
+            self.twin = None;
+        }
     }
 }
 
@@ -371,6 +375,9 @@ impl Restrict for TaskStatus {
         if !Feature::Upkeep.is_in(level) {
             self.is_shortage = false;
             self.is_starving = false;
+            if let Some(container) = &mut self.container {
+                container.check_time = None;
+            }
         }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;

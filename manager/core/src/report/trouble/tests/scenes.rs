@@ -70,6 +70,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::NodeDown => world.lose(1),
         Kind::NodeSilent => world.silence([1], false),
         Kind::Disk => world.disk_pressure(1, true),
+        Kind::Twin | Kind::Unwritable | Kind::NodeMemory | Kind::Processes => sicken(world, kind),
         Kind::PathBlocked => break_path(world, PathFault::Blocked, "192.0.2.2"),
         Kind::PathNarrow => break_path(world, PathFault::Narrow { mtu: 1300 }, "192.0.2.2"),
         Kind::PathFamily => break_path(world, PathFault::Blocked, "fd00::2"),
@@ -158,6 +159,15 @@ fn hang(world: &mut World, running: usize) {
         world.report(task.id, TaskState::Running);
     }
     world.pass(1000);
+}
+
+fn sicken(world: &mut World, kind: Kind) {
+    match kind {
+        Kind::Twin => world.change_node(1, |node| node.status.twin = Some([192, 0, 2, 9].into())),
+        Kind::Unwritable => world.ail(1, |own| own.write_error = "read-only".into()),
+        Kind::NodeMemory => world.ail(1, |own| own.lacks_memory = true),
+        _ => world.ail(1, |own| own.lacks_processes = true),
+    }
 }
 
 fn starve(world: &mut World) {
