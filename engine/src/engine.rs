@@ -76,6 +76,7 @@ pub(crate) struct Inner {
     /// Notifies tasks that the options have changed.
     reconfigured: watch::Sender<()>,
     disk_pressure: watch::Sender<Option<String>>,
+    write_error: Mutex<String>,
     pub(crate) events: Events,
     pub(crate) entropy: Entropy,
     pub(crate) containers: Arc<Registry<Container>>,
@@ -284,12 +285,11 @@ impl Engine {
             current: ArcSwap::from_pointee(options.clone()),
             reconfigured: watch::Sender::new(()),
             disk_pressure: watch::Sender::new(None),
+            write_error: Mutex::default(),
             options,
         });
 
         worker.connect(&inner);
-        // The first container then need not wait for the profile. An error comes again at its start.
-        drop(tokio::task::spawn_blocking(crate::apparmor::load_default));
         observers::install(&inner);
         start_background_tasks(&inner)?;
         restore::restore(&inner).await?;
@@ -410,6 +410,15 @@ impl Engine {
             let before = std::mem::replace(current, warning);
             before.is_some() != current.is_some()
         })
+    }
+
+    /// Returns the error of the last test write to the data root; empty if there is none.
+    pub fn write_error(&self) -> String {
+        self.inner.write_error.lock().clone()
+    }
+
+    pub fn set_write_error(&self, error: String) {
+        *self.inner.write_error.lock() = error;
     }
 
     /// Id of this engine, which remains the same after a restart.
@@ -567,6 +576,8 @@ fn cannot_map(data_root: &std::path::Path, need: MappingNeed, error: &std::io::E
 
 /// Copies the warnings of shims to the log, and saves unsaved containers, until the engine stops.
 fn start_background_tasks(inner: &Arc<Inner>) -> Result<(), Failure> {
+    // The first container then need not wait for the profile. An error comes again at its start.
+    drop(tokio::task::spawn_blocking(crate::apparmor::load_default));
     let warnings = Warnings::open(&inner.options.exec_root)
         .map_err(|error| failed("cannot set up the exec root", &error))?;
     let stopping = inner.stopping.clone();

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,7 +42,8 @@ const RETRY: Duration = Duration::from_mins(1);
 pub(crate) struct Reserve {
     /// The host's share of the memory; `None` if it keeps neither memory nor processes.
     bytes: Option<u64>,
-    machine_bytes: u64,
+    /// A virtual machine can get more memory while it runs.
+    machine_bytes: AtomicU64,
     written: Mutex<BTreeMap<Bound, u64>>,
     changed: Notify,
 }
@@ -56,9 +58,9 @@ pub struct SharedMemory {
 }
 
 impl Engine {
-    /// Returns the size of the machine's memory in bytes, as of the engine's start.
+    /// Returns the size of the machine's memory in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        self.inner().reserve.machine_bytes
+        self.inner().reserve.machine_bytes()
     }
 
     /// Blocks briefly.
@@ -114,7 +116,7 @@ impl Reserve {
         let written = written.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         Self {
             bytes: bytes.filter(|bytes| *bytes < machine_bytes),
-            machine_bytes,
+            machine_bytes: machine_bytes.into(),
             written: Mutex::new(written.unwrap_or_default()),
             changed: Notify::new(),
         }
@@ -125,8 +127,19 @@ impl Reserve {
         self.changed.notify_one();
     }
 
+    fn machine_bytes(&self) -> u64 {
+        self.machine_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the size of the machine's memory has changed.
+    fn measure_again(&self) -> bool {
+        let bytes = stats::host_memory();
+        bytes > 0 && self.machine_bytes.swap(bytes, Ordering::Relaxed) != bytes
+    }
+
     fn memory_limit(&self) -> Option<u64> {
-        Some((self.machine_bytes - self.bytes?) / MIB * MIB)
+        let bytes = self.machine_bytes().saturating_sub(self.bytes?);
+        Some(bytes / MIB * MIB).filter(|bytes| *bytes > 0)
     }
 
     fn process_limit(&self) -> Option<u64> {
@@ -165,9 +178,11 @@ pub(crate) async fn keep(inner: Arc<Inner>) {
         let is_settled = applied.unwrap_or(false);
         let next = async {
             tokio::time::sleep(REST).await;
-            tokio::select! {
-                () = inner.reserve.changed.notified() => {}
-                () = tokio::time::sleep(RETRY), if !is_settled => {}
+            loop {
+                let asked = tokio::time::timeout(RETRY, inner.reserve.changed.notified()).await;
+                if inner.reserve.measure_again() || asked.is_ok() || !is_settled {
+                    return;
+                }
             }
         };
         if inner.stopping.run_until_cancelled(next).await.is_none() {
@@ -246,7 +261,7 @@ fn reservations(inner: &Inner) -> Option<u64> {
             sum = sum.saturating_add(bytes.unwrap_or(0));
         }
     }
-    (sum > 0).then(|| sum.min(inner.reserve.machine_bytes).next_multiple_of(MIB))
+    (sum > 0).then(|| sum.min(inner.reserve.machine_bytes()).next_multiple_of(MIB))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

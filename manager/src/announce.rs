@@ -9,6 +9,8 @@
 //! The responses contain the addresses of all members, so that two managers that have moved find each
 //! other through a third. The third may be outdated itself, so a manager takes such an address only if the
 //! member does not answer at the known address, and answers at the other one.
+//!
+//! The copy of a manager's disk has the same certificate. So the known address is asked before a new one counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,6 +20,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use shoal_kit::backoff::Backoff;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::wire::{AnnounceRequest, AnnounceResponse, Member};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -27,6 +30,8 @@ use crate::peers::Lane;
 
 /// Time limit for the response of one manager.
 const ANSWER: Duration = Duration::from_secs(3);
+/// Time in which a manager can object that it has not moved.
+const DISPUTE: Duration = Duration::from_secs(1);
 /// Longest pause before a manager that did not answer is called again.
 const PAUSE: Duration = Duration::from_secs(30);
 /// Interval of the calls while the raft group has no leader, or does not know the present address.
@@ -134,6 +139,7 @@ impl Inner {
         let mut client = self.peers.client_at(node, at, Lane::Requests).ok()?;
         let request = AnnounceRequest {
             addr: addr.to_string(),
+            ..AnnounceRequest::default()
         };
         let answer = tokio::time::timeout(ANSWER, client.announce(request)).await;
         match answer.ok()? {
@@ -147,17 +153,63 @@ impl Inner {
         }
     }
 
+    /// Returns whether the daemon that announces `claimed` is a copy of the manager at `known`.
+    async fn is_twin(&self, node: NodeId, known: SocketAddr, claimed: SocketAddr) -> bool {
+        let store = self.store();
+        if known.ip() == claimed.ip() || !store.allows(Feature::Upkeep) {
+            return false;
+        }
+
+        let request = AnnounceRequest {
+            addr: self.advertise_addr().to_string(),
+            claimed_addr: claimed.to_string(),
+        };
+        let asking = async {
+            let mut client = self.peers.client_at(node, known, Lane::Requests).ok()?;
+            Some(
+                client
+                    .announce(request)
+                    .await
+                    .ok()?
+                    .get_ref()
+                    .disputes_claim,
+            )
+        };
+        let answer = tokio::time::timeout(DISPUTE, asking).await.ok().flatten();
+        answer.unwrap_or_else(|| {
+            store
+                .node(node)
+                .is_some_and(|own| own.status.twin.is_some())
+        })
+    }
+
     /// Stores the present address of another manager.
-    pub(crate) fn hear_announcement(
+    pub(crate) async fn hear_announcement(
         &self,
         node: NodeId,
-        addr: &str,
+        request: AnnounceRequest,
     ) -> Result<Response<AnnounceResponse>, Status> {
+        let addr = &request.addr;
         let addr = addr
             .parse()
             .map_err(|_| Status::invalid_argument(format!("invalid address {addr:?}")))?;
-        let others = self.others();
-        if let Some(recorded) = others.get(&node) {
+        // A question about a claim announces nothing, so it leads to no further question.
+        if let Ok(claimed) = request.claimed_addr.parse::<SocketAddr>() {
+            let disputes_claim = claimed != self.advertise_addr();
+            if disputes_claim {
+                self.dispatcher.note_rival(self.node_id(), claimed.ip());
+            }
+            return Ok(Response::new(AnnounceResponse {
+                disputes_claim,
+                ..AnnounceResponse::default()
+            }));
+        }
+
+        if let Some(recorded) = self.others().get(&node) {
+            let known = self.peers.present_addr(node, *recorded);
+            if self.is_twin(node, known, addr).await {
+                return Err(Status::already_exists("another machine is this manager"));
+            }
             self.peers.moved(node, *recorded, addr);
         }
 
@@ -171,6 +223,7 @@ impl Inner {
         });
         Ok(Response::new(AnnounceResponse {
             members: members.collect(),
+            disputes_claim: false,
         }))
     }
 }

@@ -198,6 +198,13 @@ impl Dispatcher {
             .filter(|_| !self.sessions().absent.contains_key(&node))
     }
 
+    /// Records that the machine at `addr` claims to be a node.
+    pub(crate) fn note_rival(&self, node: NodeId, addr: std::net::IpAddr) {
+        if let Some(session) = self.session(node) {
+            session.attempts.lock().note(addr);
+        }
+    }
+
     /// Closes all sessions, because the manager is stopping or has lost its leader.
     pub(crate) fn close_all(&self, status: &Status) {
         for session in self.sessions().live.values() {

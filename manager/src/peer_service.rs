@@ -531,7 +531,7 @@ impl ManagerPeer for PeerService {
         request: Request<AnnounceRequest>,
     ) -> Result<Response<AnnounceResponse>, Status> {
         let node = self.current_manager(&request)?;
-        self.0.hear_announcement(node, &request.into_inner().addr)
+        self.0.hear_announcement(node, request.into_inner()).await
     }
 
     async fn level(

@@ -73,6 +73,8 @@ pub struct Node {
     pub manager: Option<Manager>,
     /// The results of the node's own probes.
     pub network: Arc<HostNetwork>,
+    /// 0 before the node's first session.
+    pub memory_bytes: u64,
     /// The sum of the memory reservations of the node's tasks.
     pub reserved_bytes: u64,
     pub outcome: Outcome,

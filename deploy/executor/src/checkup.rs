@@ -62,6 +62,7 @@ async fn watch_shortages(engine: &Engine, findings: &Findings) {
 
 async fn watch_writes(engine: &Engine, findings: &Findings) {
     let report = |error: String| {
+        engine.set_write_error(error.clone());
         findings.change(|own| {
             if own.write_error != error && !error.is_empty() {
                 tracing::error!("this node takes no new tasks: {error}");

@@ -15,6 +15,13 @@ pub(super) struct Disk {
     pub(super) free_bytes: u64,
 }
 
+impl Disk {
+    /// Returns the bytes that logs leave to others.
+    pub(super) fn margin(self) -> u64 {
+        (self.total_bytes / 10).min(LARGEST_MARGIN_BYTES)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Budget {
     bytes: u64,
@@ -45,12 +52,11 @@ impl Budget {
     /// Returns the space that logs of `used_bytes` may have now. On a disk that other data fills, they leave the last
     /// tenth to that data, but keep a quarter of the budget.
     pub(super) fn limit(self, used_bytes: u64, disk: Disk) -> u64 {
-        let margin = (disk.total_bytes / 10).min(LARGEST_MARGIN_BYTES);
         let room = used_bytes.saturating_add(disk.free_bytes);
         match disk.total_bytes {
             0 => self.bytes,
             _ => room
-                .saturating_sub(margin)
+                .saturating_sub(disk.margin())
                 .clamp(self.bytes / 4, self.bytes),
         }
     }

@@ -36,6 +36,8 @@ pub(super) fn sweep(inner: &Inner, is_disk_nearly_full: bool) -> io::Result<u64>
         return Ok(u64::MAX);
     };
 
+    // The pressure may be one of inodes, or of the images' own disk, and no cut would help there.
+    let is_disk_nearly_full = is_disk_nearly_full && disk.free_bytes < disk.margin();
     for container in inner.containers.all() {
         let counted = {
             let record = container.record();

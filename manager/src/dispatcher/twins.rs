@@ -5,6 +5,8 @@
 //! the session at the stored address lives. It is a twin once that session has outlived its first attempt. Only the
 //! manager with the session can tell, and the newcomer tries every manager.
 //!
+//! The copy of a manager never calls the original, so the other managers pass its announcement on ([`crate::announce`]).
+//!
 //! A twin is stored, so that it stays out while the original reboots. It would start tasks with old copies of volumes.
 
 use std::net::IpAddr;
@@ -22,44 +24,48 @@ use crate::inner::Inner;
 /// Time without an attempt after which a twin is gone. An agent tries again within seconds.
 const GONE_AFTER: Duration = Duration::from_secs(120);
 
-/// The attempts of another machine to replace a session.
+/// The attempts of other machines to replace a session.
 #[derive(Debug)]
 pub(crate) struct Attempts {
-    /// Address of the machine, and the time of its first attempt.
-    first: Option<(IpAddr, Instant)>,
-    /// Time of the last attempt, or else of the session's start.
-    last: Instant,
+    began: Instant,
+    /// One of the machines, with the times of its first and its last attempt.
+    rival: Option<(IpAddr, Instant, Instant)>,
 }
 
 impl Attempts {
     pub(crate) fn new() -> Self {
         Self {
-            first: None,
-            last: Instant::now(),
+            began: Instant::now(),
+            rival: None,
         }
     }
 
-    fn note(&mut self, addr: IpAddr) {
-        self.last = Instant::now();
-        self.first.get_or_insert((addr, self.last));
+    pub(super) fn note(&mut self, addr: IpAddr) {
+        let now = Instant::now();
+        self.rival
+            .take_if(|(.., last)| now > *last + GONE_AFTER / 2);
+        let (known, _, last) = self.rival.get_or_insert((addr, now, now));
+        if *known == addr {
+            *last = now;
+        }
     }
 
     /// Returns the twin of a node that has just sent a heartbeat. The heartbeat may have been under way for `delay`.
-    pub(super) fn twin(&mut self, stored: Option<IpAddr>, delay: Duration) -> Option<IpAddr> {
-        if self.last.elapsed() > GONE_AFTER {
-            self.first = None;
-            return None;
-        }
-        let proven = self.first.filter(|(_, at)| at.elapsed() > delay);
-        proven.map(|(addr, _)| addr).or(stored)
+    pub(super) fn twin(&self, stored: Option<IpAddr>, delay: Duration) -> Option<IpAddr> {
+        let last = self.rival.map_or(self.began, |(.., last)| last);
+        let proven = self.rival.filter(|(_, first, _)| first.elapsed() > delay);
+        let twin = proven.map(|(addr, ..)| addr).or(stored);
+        twin.filter(|_| last.elapsed() <= GONE_AFTER)
     }
 }
 
 /// Returns whether a session comes from another daemon, at another address, than the node's last one.
 fn is_newcomer(node: &Node, addr: IpAddr, description: &NodeDescription) -> bool {
-    let last_start = node.description.as_ref().map(|own| own.started_at);
-    node.status.addr.is_some_and(|stored| stored != addr)
-        && last_start.is_some_and(|at| !at.is_zero() && at != description.started_at)
+    // A copy with the machine's memory has the same start, but takes another address for its traffic.
+    let daemon = |own: &NodeDescription| (own.started_at, own.data_path_addr);
+    let is_other =
+        |last: &NodeDescription| !last.started_at.is_zero() && daemon(last) != daemon(description);
+    node.status.addr.is_some_and(|stored| stored != addr) && node.description.iter().any(is_other)
 }
 
 /// Fails if another machine is this node.
@@ -101,8 +107,11 @@ pub(super) fn check(
     }
 
     let is_elsewhere = status.session_manager != Some(inner.raft.id());
-    if session.is_some() || is_elsewhere && status.is_responsive() && !status.restarting {
-        let reason = format!("node {name} still has a session from another address");
+    let is_taken =
+        session.is_some() || is_elsewhere && status.is_responsive() && !status.restarting;
+    // Only one twin is stored, and there may be more.
+    if is_taken || status.twin.is_some() {
+        let reason = format!("node {name} is still a machine with another address");
         return Err(Status::unavailable(reason));
     }
     Ok(())
@@ -143,7 +152,8 @@ mod tests {
         attempts.note(AWAY);
         assert_eq!(attempts.twin(None, DELAY), None);
 
-        sleep(GONE_AFTER).await;
+        sleep(DELAY).await;
+        attempts.note(HOME);
         attempts.note(AWAY);
         sleep(GONE_AFTER).await;
         assert_eq!(attempts.twin(None, DELAY), Some(AWAY));

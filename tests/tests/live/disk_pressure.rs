@@ -210,8 +210,9 @@ fn builds_go_with_their_revisions_and_earlier_from_a_filling_disk() -> anyhow::R
         .ok()?;
 
     lab.own_cli("m1", "stack rm shop")?.ok()?;
-    has_builds(&lab, "m1", &builds, &[1, 12])?;
-    has_builds(&lab, "w1", &builds, &[])?;
+    // The images of the last two revisions stay for an hour.
+    has_builds(&lab, "m1", &builds, &[1, 4, 12])?;
+    has_builds(&lab, "w1", &builds, &[4, 12])?;
     lab.ok("m1", &format!("image inspect {}", image::NAME))?;
     lab.down()
 }

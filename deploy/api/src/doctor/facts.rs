@@ -120,6 +120,8 @@ impl View {
             network: description
                 .and_then(|one| one.host_network.clone())
                 .unwrap_or_default(),
+            memory_bytes: (node.description.as_ref())
+                .map_or(0, |own| own.resources.memory_bytes.unsigned_abs()),
             reserved_bytes: (self.store.node_usage(node.id))
                 .map_or(0, |usage| usage.memory_bytes.unsigned_abs()),
             outcome: self.prospect(node),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager_core::report::problems::receivers;
+use shoal_manager_core::report::trouble::hosts;
 use shoal_manager_core::store::Store;
 use shoal_operations::problems::{self, delivery};
 use shoal_proto::backup::Hidden;
@@ -29,7 +30,16 @@ pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
     let own = context.alone().await;
     let of_cluster = match Cluster::unconfirmed(&context) {
         Ok(cluster) => {
-            let (store, found) = problems::list(cluster.manager(), own.is_some()).await?;
+            let (store, mut found) = problems::list(cluster.manager(), own.is_some()).await?;
+            // A manager that cannot write cannot store that, either.
+            let error = context.engine.write_error();
+            let node = store.node(cluster.manager().node_id());
+            if let Some(node) = node.filter(|node| !node.is_unwritable() && !error.is_empty()) {
+                found.insert(
+                    0,
+                    hosts::unwritable(node, &store.node_name(node.id), &error).problem(),
+                );
+            }
             let now = cluster.manager().now();
             Vec::from_iter(found.iter().map(|problem| listed(&store, problem, now)))
         }

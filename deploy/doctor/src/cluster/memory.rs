@@ -50,6 +50,16 @@ impl Service {
             0 => proposed,
             limit => proposed.min(limit),
         };
+        // The use includes page cache, and a reservation that fits no node would keep the task pending.
+        let holders = cluster
+            .answers()
+            .filter(|(_, answer)| answer.memory.task_bytes.contains_key(&self.spec.name));
+        let room = holders
+            .filter_map(|(node, _)| node.memory_bytes.checked_sub(node.reserved_bytes))
+            .min();
+        let mib = room
+            .filter(|bytes| *bytes > 0)
+            .map_or(mib, |bytes| mib.min(bytes / MIB * 2 / 3));
         let detail = format!("its largest task uses {used} MiB now");
         let flags = format!("--reserve-memory {mib}M");
         let keys = nested(

@@ -34,6 +34,7 @@ fn healthy_node(number: u8, is_manager: bool) -> Node {
             has_diverged: false,
         }),
         network: Arc::default(),
+        memory_bytes: 0,
         reserved_bytes: 0,
         outcome: Outcome::Answered(Box::new(answer), Offset::default()),
     }

@@ -57,6 +57,7 @@ pub(crate) struct Pulls {
     silent: Mutex<HashMap<String, Instant>>,
     pub(crate) used: UsedImages,
     pub(crate) claims: ImageClaims,
+    pub(super) deadlines: Mutex<super::sweep::Deadlines>,
 }
 
 impl Pulls {
@@ -69,6 +70,7 @@ impl Pulls {
             silent: Mutex::default(),
             used: UsedImages::default(),
             claims: ImageClaims::default(),
+            deadlines: Mutex::default(),
         }
     }
 

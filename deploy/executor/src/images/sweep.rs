@@ -17,6 +17,7 @@ use shoal_engine::image::ClusterImage;
 use shoal_proto::image::ImageNames;
 use tokio::time::Instant;
 
+pub(super) use self::plan::Deadlines;
 use self::plan::{Plan, plan};
 use super::copies::Assignments;
 use super::pulls::Pulls;
@@ -100,7 +101,14 @@ impl<'a> Sweep<'a> {
         }));
         let agent = self.pulls.agent().context("the agent has not started")?;
         let needs = agent.image_needs(&names).await?;
-        Ok(plan(images.into_iter().zip(needs), self.pulls.cluster()))
+        let deadlines = &mut self.pulls.deadlines.lock();
+        let images = images.into_iter().zip(needs);
+        Ok(plan(
+            images,
+            self.pulls.cluster(),
+            deadlines,
+            Instant::now(),
+        ))
     }
 
     /// Removes an image and its build cache, unless a task of this node names the image.

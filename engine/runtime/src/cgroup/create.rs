@@ -77,7 +77,8 @@ pub fn create(cgroup: &Cgroup, resources: &LinuxResources) -> Result<(), CreateE
         Layout::V2(root) => {
             let directory = cgroup.directory("");
             let settings = settings::v2(&limits)?;
-            let needed: Vec<_> = settings.iter().map(|setting| setting.controller).collect();
+            let needed = settings.iter().filter(|setting| !setting.is_optional());
+            let needed = Vec::from_iter(needed.map(|setting| setting.controller));
             enable_controllers(root, &directory, &needed)?;
             make(&directory)?;
             attach_rules(&directory, &rules)?;

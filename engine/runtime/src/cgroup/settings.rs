@@ -19,6 +19,14 @@ pub struct Setting {
     pub value: String,
 }
 
+impl Setting {
+    /// Returns whether the setting only ranks containers. The engine sets such values by itself, so a start must not
+    /// fail where their controller cannot be enabled.
+    pub(super) fn is_optional(&self) -> bool {
+        matches!(&*self.file, "cpu.weight" | "memory.low")
+    }
+}
+
 /// Error of setting resource limits.
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
@@ -327,7 +335,7 @@ pub(super) fn apply(cgroup: &Cgroup, limits: &Limits) -> Result<(), UpdateError>
             (&*one.file, &*one.value),
             (SWAP_LIMIT, "-1") | ("memory.swap.max", "max")
         );
-        !lifts || path(cgroup, one).exists()
+        !(lifts || one.is_optional()) || path(cgroup, one).exists()
     });
     // Some limits restrict each other, such as memory and memory with swap, or quota and period.
     // The right order depends on whether the limits grow or shrink. Settings that the kernel

@@ -121,7 +121,7 @@ impl Trouble {
         self
     }
 
-    pub(super) fn problem(&self) -> Problem {
+    pub fn problem(&self) -> Problem {
         Problem {
             kind: self.kind.row().problem,
             name: self.subject.clone(),

@@ -1,7 +1,7 @@
 //! Ranks the images that kept revisions name, so that nodes know which ones they may remove.
 //!
 //! ## Design notes
-//! Tasks are not read. The node of a task knows its image, and each new task gets a spec whose image is essential.
+//! Tasks are not read. The node of a task keeps its image, and sends it to the node of a replacement with the same spec.
 
 use std::collections::BTreeMap;
 

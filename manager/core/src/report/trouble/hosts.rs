@@ -43,6 +43,11 @@ pub(super) fn of_named(store: &Store, node: &Node, name: &str) -> Vec<Trouble> {
     host.found
 }
 
+pub fn unwritable(node: &Node, name: &str, error: &str) -> Trouble {
+    let detail = format!("{error}; the node takes no new tasks: repair the disk");
+    nodes::about(node, name, Kind::Unwritable).with_detail(detail)
+}
+
 struct Host<'a> {
     store: &'a Store,
     node: &'a Node,
@@ -65,8 +70,7 @@ impl Host<'_> {
         }
         if self.node.is_unwritable() {
             let error = &ailments.write_error;
-            let detail = format!("{error}; the node takes no new tasks: repair the disk");
-            self.add(Kind::Unwritable, detail);
+            self.found.push(unwritable(self.node, self.name, error));
         }
         if self.node.has_disk_pressure() {
             self.add(Kind::Disk, describe_pressure(ailments));
