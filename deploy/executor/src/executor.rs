@@ -207,7 +207,7 @@ impl Executor for EngineExecutor {
             tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
             marks_end: options.follow,
         };
-        let lines = crate::storage::logs::open(&self.shared.engine, task, options).await?;
+        let lines = crate::logs::open(&self.shared.engine, task, options).await?;
         let items = lines.map(|frame| {
             frame.map(|frame| match frame.is_end_mark() {
                 true => LogItem::CaughtUp,

@@ -7,6 +7,7 @@ mod executor;
 mod image_port;
 mod images;
 mod lifecycle;
+mod logs;
 mod network;
 mod storage;
 mod task;

@@ -21,12 +21,12 @@ use crate::executor::{EngineExecutor, Servers};
 use crate::image_port;
 use crate::images::copies::Copies;
 use crate::images::pulls::Pulls;
+use crate::logs;
 use crate::network::Networks;
 use crate::network::attachments::Attachments;
 use crate::network::probes;
 use crate::storage::copies::{self, EngineVolumes};
 use crate::storage::disk::{DiskWatch, MinFree};
-use crate::storage::logs;
 use crate::storage::transfer::Transfers;
 use crate::task::{Shared, open_requests, stop_and_remove};
 

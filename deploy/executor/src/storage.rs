@@ -2,6 +2,5 @@
 
 pub(crate) mod copies;
 pub(crate) mod disk;
-pub(crate) mod logs;
 pub(crate) mod transfer;
 pub(crate) mod volumes;

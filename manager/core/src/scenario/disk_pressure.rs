@@ -146,10 +146,17 @@ fn a_node_that_cannot_write_keeps_its_tasks_and_takes_no_others() {
     // Unlike on a full disk, a failed task does not return to its node.
     crash(&mut world, web);
     assert_eq!(world.running(web).len(), 1);
-    let shown = world.show(web);
+    let errors = Vec::from_iter(
+        world
+            .runnable(web)
+            .iter()
+            .map(|task| task.status.error.clone()),
+    );
     assert!(
-        shown.contains("1 node has a disk that takes no writes"),
-        "{shown}"
+        errors
+            .concat()
+            .ends_with("1 node has a disk that takes no writes"),
+        "{errors:?}"
     );
 
     world.ail(1, |own| own.write_error.clear());

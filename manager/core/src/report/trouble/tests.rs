@@ -177,7 +177,7 @@ fn a_full_disk_names_its_users_or_its_inodes() {
         own.disk_users = users.map(|(name, bytes)| (name.to_owned(), bytes)).into();
     });
     assert!(
-        detail(&world).ends_with("(largest: volume rows 3GiB, images 5MiB)"),
+        detail(&world).ends_with("(largest: volume rows 3 GiB, images 5 MiB)"),
         "{}",
         detail(&world)
     );

@@ -216,7 +216,6 @@ fn task() -> Object {
     task.status.is_out_of_service = true;
     task.status.is_shortage = true;
     task.status.is_starving = true;
-    task.status.container.get_or_insert_default().check_time = Some(Duration::from_secs(1));
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;
@@ -417,4 +416,13 @@ fn each_level_keeps_the_bytes_of_its_objects() {
             "{path}"
         );
     }
+}
+
+/// The samples of the released levels have no container.
+#[test]
+fn lower_levels_drop_the_time_of_a_health_check() {
+    let mut task = Task::default();
+    task.status.container.get_or_insert_default().check_time = Some(Duration::ZERO);
+    task.restrict(LEVEL - 1);
+    assert_eq!(task.status.container, Some(Default::default()));
 }
