@@ -123,12 +123,11 @@ fn a_follower_gets_the_lines_of_later_tasks() -> anyhow::Result<()> {
     shows("round 1\nround 1\nround 2\nround 2\n")?;
     drop(follower);
 
-    // A nightly prune takes the logs of old tasks, which is no failure.
+    // A nightly prune takes the containers of old tasks, but not their logs.
     lab.ok("w1", "container prune -f")?;
     let pruned = lab.docker("m1", &["service", "logs", "l"])?;
-    let named = pruned.err.matches("its container was removed").count();
-    ensure!(named == 1, "{}", pruned.err);
-    ensure!(pruned.ok()?.lines().count() == 3);
+    ensure!(pruned.err.is_empty(), "{}", pruned.err);
+    ensure!(pruned.ok()?.lines().count() == 4);
     follow_deleted_tasks(&lab)?;
     lab.down()
 }
