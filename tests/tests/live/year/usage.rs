@@ -54,9 +54,10 @@ const MEASURES: [Measure; 11] = [
     measure("cgroups", cgroups, Limit::Margin(3)),
     measure("links", links, Limit::Margin(2)),
     measure("rules", rules, Limit::Margin(3)),
+    // Each reboot adds a task to the history, and each tenth a revision of the quiet service. Both have limits.
     measure("store KiB", store_kib, Limit::MarginOnceFull(16)),
-    // A snapshot is due after 64 MiB of entries, and the latest entries stay beside it.
-    measure("raft KiB", raft_kib, Limit::Ceiling(80 << 10)),
+    // A snapshot is due after 64 MiB of entries. The log's file grows by doubling, and has a reserve beside it.
+    measure("raft KiB", raft_kib, Limit::Ceiling(192 << 10)),
 ];
 
 /// The value of each of the [`MEASURES`] on each of the [`HOSTS`].
