@@ -19,7 +19,8 @@ use crate::object::{
 };
 use crate::problem::ProblemRequest;
 use crate::receiver::ReceiverRequest;
-use crate::rollout::{Comparison, Steering, Verdict};
+use crate::requests::SiteFailure;
+use crate::rollout::{Judgement, Steering};
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
@@ -182,12 +183,12 @@ pub enum ControlRequest {
     ForgetVolume(VolumeId),
     Backups(BackupRequest),
     Certificates(CertificateRequest),
-    /// Stores a verdict about the canaries of the update to `spec_version`. Not part of the user API.
-    JudgeCanaries {
+    /// Stores a verdict about canaries. Not part of the user API.
+    JudgeCanaries(Judgement),
+    /// Stores that the routed requests of a service fail, or with `None` that this is over. Not part of the user API.
+    JudgeSite {
         id: ServiceId,
-        spec_version: u64,
-        verdict: Verdict,
-        comparison: Comparison,
+        failure: Option<SiteFailure>,
     },
     /// Makes a step of the autoscaler, if the service still has the step's first number. Not part of the user API.
     Autoscale {

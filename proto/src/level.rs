@@ -120,6 +120,8 @@ pub enum Feature {
     RetentionFloors,
     /// The password of a backup target can change.
     PasswordChanges,
+    /// Services store that their routed requests fail, and revisions that they have brought such failures.
+    SiteFailures,
     /// The store itself keeps a service from losing its secrets and configs.
     GuardedPayloads,
     /// The store knows the repositories of backups with their damage, and the protection and losses of each volume.
@@ -182,6 +184,7 @@ impl Feature {
             | Self::EndedTasks
             | Self::RetentionFloors
             | Self::PasswordChanges
+            | Self::SiteFailures
             | Self::GuardedPayloads
             | Self::SoundBackups
             | Self::Alone

@@ -48,6 +48,7 @@ pub enum Kind {
     CrashLoop,
     #[default]
     Replicas,
+    Requests,
     JobFailed,
     JobStuck,
     Certificate,
@@ -85,6 +86,7 @@ impl Kind {
             Self::MemoryLimit => ("memory-limit", "service"),
             Self::CrashLoop => ("crash-loop", "service"),
             Self::Replicas => ("replicas", "service"),
+            Self::Requests => ("requests", "service"),
             Self::JobFailed => ("job-failed", "service"),
             Self::JobStuck => ("job-stuck", "service"),
             Self::Certificate => ("certificate", "host"),

@@ -6,15 +6,117 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ServiceId, TaskId};
+use crate::time::Timestamp;
 
 /// Upper bounds of the histogram of durations, in milliseconds. One more bucket takes the rest.
 pub const BOUNDS_MS: [u64; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
+
+/// The way in which a request, or an attempt at a task, has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outcome {
+    /// The status is below 400. The client may have left during the body.
+    Success,
+    /// The status is 4xx, a gRPC status blames the client, or the client has broken off its upload.
+    ClientError,
+    /// The status is 5xx, or a gRPC status blames the server.
+    ServerError,
+    /// The task has got the request, and has given no answer or only a part of one.
+    BrokenOff,
+    /// The task has not accepted the connection.
+    Refused,
+    /// The client has left while it was waiting for the head of the answer.
+    Abandoned,
+}
+
+impl Outcome {
+    pub const ALL: [Self; 6] = [
+        Self::Success,
+        Self::ClientError,
+        Self::ServerError,
+        Self::BrokenOff,
+        Self::Refused,
+        Self::Abandoned,
+    ];
+
+    pub const fn of_status(status: u16) -> Self {
+        match status {
+            400..500 => Self::ClientError,
+            500..600 => Self::ServerError,
+            _ => Self::Success,
+        }
+    }
+
+    /// Returns whether the service is at fault, whatever the client has done.
+    pub const fn is_failure(self) -> bool {
+        matches!(self, Self::ServerError | Self::BrokenOff | Self::Refused)
+    }
+
+    /// Returns the name in metrics and in the access log.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Success => "success",
+            Self::ClientError => "client-error",
+            Self::ServerError => "server-error",
+            Self::BrokenOff => "broken-off",
+            Self::Refused => "refused",
+            Self::Abandoned => "abandoned",
+        }
+    }
+}
+
+/// The numbers of requests or attempts by their outcomes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcomes {
+    /// Includes those that are still open.
+    pub begun: u64,
+    /// In the order of [`Outcome::ALL`].
+    pub ended: [u64; Outcome::ALL.len()],
+}
+
+impl Outcomes {
+    /// Returns the counters of `count` requests that have begun and ended.
+    pub fn of(outcome: Outcome, count: u64) -> Self {
+        let mut ended = [0; Outcome::ALL.len()];
+        ended[outcome as usize] = count;
+        Self {
+            begun: count,
+            ended,
+        }
+    }
+
+    pub const fn get(self, outcome: Outcome) -> u64 {
+        self.ended[outcome as usize]
+    }
+
+    pub fn all_ended(self) -> u64 {
+        self.ended.into_iter().fold(0, u64::saturating_add)
+    }
+
+    pub fn failures(self) -> u64 {
+        let failures = Outcome::ALL.into_iter().filter(|one| one.is_failure());
+        failures.fold(0, |sum, one| sum.saturating_add(self.get(one)))
+    }
+
+    fn combine(self, other: Self, with: fn(u64, u64) -> u64) -> Self {
+        Self {
+            begun: with(self.begun, other.begun),
+            ended: std::array::from_fn(|at| with(self.ended[at], other.ended[at])),
+        }
+    }
+
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+}
 
 /// Counters that only grow while one proxy process runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Requests whose result is known. Those whose client has left before are not counted.
+    /// Requests whose status is known. Those whose client has left before are not counted.
     pub requests: u64,
     /// Requests without an answer, with a status from 500, or with a gRPC status that blames the server.
     pub errors: u64,
@@ -25,6 +127,9 @@ pub struct Counts {
     /// The time for which requests were open, including those that still are. Its growth in a second is the mean
     /// number of open requests.
     pub open_us: u64,
+    /// Those of a task leave out the attempts that a cookie has pinned to it. Old tasks have the visitors with
+    /// sessions, who ask for other things than new ones do.
+    pub outcomes: Outcomes,
 }
 
 /// The requests of one service.
@@ -47,7 +152,24 @@ pub struct NodeCounts {
     pub process: u64,
     /// Time since the start of the process.
     pub uptime: Duration,
+    /// Whether the process counts outcomes. Those of release 0.4 do not.
+    pub has_outcomes: bool,
     pub services: BTreeMap<ServiceId, ServiceCounts>,
+}
+
+/// The leader's finding that the routed requests of a service fail. Unlike the counters, it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteFailure {
+    /// The time of the first failures.
+    pub since: Timestamp,
+    /// Whether the tasks refuse every connection.
+    pub is_refusing: bool,
+    /// The requests in the minute before the finding.
+    pub requests: u64,
+    pub failures: u64,
+    /// The revision whose update came shortly before the failures; `None` if there was no such update.
+    pub revision: Option<u64>,
 }
 
 impl Counts {
@@ -58,6 +180,7 @@ impl Counts {
             durations: std::array::from_fn(|at| with(self.durations[at], other.durations[at])),
             duration_us: with(self.duration_us, other.duration_us),
             open_us: with(self.open_us, other.open_us),
+            outcomes: self.outcomes.combine(other.outcomes, with),
         }
     }
 

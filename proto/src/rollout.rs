@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, TaskId};
+use crate::id::{NodeId, ServiceId, TaskId};
 use crate::object::Service;
+use crate::requests;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -138,6 +139,18 @@ pub enum Verdict {
     RollBack,
 }
 
+/// A verdict about the canaries of the update to `spec_version`, with its figures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Judgement {
+    pub id: ServiceId,
+    pub spec_version: u64,
+    pub verdict: Verdict,
+    pub comparison: Comparison,
+    /// The only outcome that the comparison takes for an error; `None` if it counts all failures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<requests::Outcome>,
+}
+
 /// The result of deploying a spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -182,6 +195,9 @@ pub struct Revision {
     /// `None` unless requests have decided about the revision's canaries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
+    /// Whether routed requests began to fail after the update to this revision. It is then never good.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_requests: bool,
 }
 
 /// A spec that a service has had before.

@@ -214,12 +214,8 @@ pub fn plan_request(
         ControlRequest::Certificates(request) => certificates::plan(store, request, now).map(done),
         ControlRequest::Problems(request) => Ok(done(ledger::plan(store, request, now))),
         ControlRequest::Receivers(request) => receivers::plan(store, request, now).map(done),
-        ControlRequest::JudgeCanaries {
-            id,
-            spec_version,
-            verdict,
-            comparison,
-        } => requests::judge(store, *id, *spec_version, *verdict, *comparison, now),
+        ControlRequest::JudgeCanaries(judgement) => requests::judge(store, *judgement, now),
+        ControlRequest::JudgeSite { id, failure } => Ok(requests::site(store, *id, *failure, now)),
         ControlRequest::Autoscale { id, step } => requests::autoscale(store, *id, step, now),
         ControlRequest::ReportVolumes { node, report } => {
             Ok(done(volumes::report::changes(store, *node, report)))

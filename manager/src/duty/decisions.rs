@@ -1,4 +1,4 @@
-//! Judges canaries and scales services. The duty only fetches figures: the core decides.
+//! Judges canaries and sites, and scales services. The duty only fetches figures: the core decides.
 
 use parking_lot::Mutex;
 use shoal_manager_core::services::decisions::{Observer, PERIOD};

@@ -16,6 +16,7 @@ pub const AUTOSCALE_TARGET: &str = "shoal.autoscale-target";
 pub const ROUTE: &str = "shoal.route";
 pub const ROUTE_ACCESS_LOG: &str = "shoal.route-access-log";
 pub const ROUTE_ENCRYPTION: &str = "shoal.route-encryption";
+pub const ROUTE_FAILURE_SHARE: &str = "shoal.route-failure-share";
 pub const ROUTE_NODES: &str = "shoal.route-nodes";
 pub const ROUTE_SHARED_HOSTS: &str = "shoal.route-shared-hosts";
 pub const ROUTE_TRUSTED_PROXIES: &str = "shoal.route-trusted-proxies";
@@ -50,6 +51,18 @@ pub(super) const SERVICE: Group<ServiceSpec> = Group {
             deployer: Allowed::Any,
             set: |spec, text| either(text, "auto", "manual").map(|is| spec.promotes_itself = is),
             reset: |spec| spec.promotes_itself = false,
+        },
+        Extension {
+            label: ROUTE_FAILURE_SHARE,
+            help: "Share of the routed requests that have to fail for a problem",
+            flag: Flag::Text("PERCENT"),
+            values: "a whole percentage from 1% to 100%",
+            default: "10%",
+            example: "25%",
+            is_secret: false,
+            deployer: Allowed::Any,
+            set: set_failure_share,
+            reset: |spec| spec.failure_percent = None,
         },
         Extension {
             label: AUTOSCALE,
@@ -254,6 +267,13 @@ fn set_directory(spec: &mut ClusterSpec, text: &str) -> Option<()> {
         _ => return None,
     };
     Some(())
+}
+
+fn set_failure_share(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let percent = text.strip_suffix('%').unwrap_or(text).trim().parse().ok()?;
+    (1..=100)
+        .contains(&percent)
+        .then(|| spec.failure_percent = Some(percent))
 }
 
 fn set_bounds(spec: &mut ServiceSpec, text: &str) -> Option<()> {

@@ -9,6 +9,7 @@ use super::Meta;
 use crate::autoscale::Step;
 use crate::id::{NetworkId, ServiceId};
 use crate::job::JobStatus;
+use crate::requests::SiteFailure;
 use crate::rollout::{Comparison, FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
@@ -150,6 +151,9 @@ pub struct Service {
     /// The last step of the autoscaler; `None` if it has made none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscaled: Option<Box<Step>>,
+    /// `None` unless the routed requests of the service fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_failure: Option<Box<SiteFailure>>,
 }
 
 impl Service {

@@ -97,7 +97,9 @@ impl Below {
             | routes::ROUTE_TRUSTED_PROXIES
             | routes::UPDATE_PROMOTE => Self::RefusedIfNew(F::Routes, Renamed),
 
-            // Level 5. No node boots alone or stores a secret below it, so a service may opt out beforehand.
+            // Level 5.
+            routes::ROUTE_FAILURE_SHARE => Self::Waits(F::SiteFailures),
+            // No node boots alone or stores a secret below it, so a service may opt out beforehand.
             own::BOOT_ALONE | own::STORE_SECRETS => Self::Waits(F::Alone),
             _ => Self::Works,
         }

@@ -77,6 +77,9 @@ pub struct ServiceSpec {
     /// Whether the errors of the canaries' requests promote an update or roll it back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub promotes_itself: bool,
+    /// The share of routed requests that have to fail for a problem; `None` for the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure_percent: Option<u8>,
     #[serde(skip_serializing_if = "Autoscale::is_default")]
     pub autoscale: Autoscale,
 }

@@ -125,6 +125,7 @@ impl Outside for SimulatedOutside {
         let counts = NodeCounts {
             process: 1,
             uptime: clock::elapsed(),
+            has_outcomes: true,
             services: BTreeMap::from_iter(
                 questions.requests.iter().map(|id| (*id, counts.clone())),
             ),

@@ -58,6 +58,13 @@ pub(crate) async fn count_requests(context: Arc<Context>, request: Request) -> A
     counts
         .services
         .retain(|id, _| named.is_empty() || named.contains(id));
+    if request.query.flag("brief") {
+        // The leader asks all the time, so it gets no tasks, and no services that never had a request.
+        counts.services.retain(|_, service| {
+            service.tasks.clear();
+            service.clients != Default::default()
+        });
+    }
     json(&counts)
 }
 

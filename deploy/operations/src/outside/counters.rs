@@ -1,4 +1,4 @@
-//! Fetches the figures by which the leader judges canaries and scales services.
+//! Fetches the figures by which the leader judges canaries and sites, and scales services.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,14 @@ use shoal_proto::time::Timestamp;
 use crate::{remote, requests};
 
 pub(super) async fn read(manager: &ManagerHandle, questions: &Questions) -> Answers {
-    let (requests, processors) = tokio::join!(
+    let (requests, sites, processors) = tokio::join!(
         count_requests(manager, questions),
+        count_sites(manager, questions),
         read_processors(manager, questions)
     );
     Answers {
         requests,
+        sites,
         processors,
     }
 }
@@ -33,6 +35,19 @@ async fn count_requests(
 
     let services = Vec::from_iter(questions.requests.iter().copied());
     let answers = requests::collect(manager, &manager.local(), &services).await;
+    BTreeMap::from_iter(answers.into_iter().map(|(node, one)| (node, one.ok())))
+}
+
+async fn count_sites(
+    manager: &ManagerHandle,
+    questions: &Questions,
+) -> BTreeMap<NodeId, Option<NodeCounts>> {
+    if !questions.watches_sites {
+        return BTreeMap::new();
+    }
+
+    let nodes = requests::serving_nodes(&manager.local());
+    let answers = remote::from_each(manager, nodes, "/requests?brief=1").await;
     BTreeMap::from_iter(answers.into_iter().map(|(node, one)| (node, one.ok())))
 }
 

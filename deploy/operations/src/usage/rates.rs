@@ -116,6 +116,7 @@ pub(super) fn reading(process: u64, uptime_seconds: u64, requests: u64) -> NodeC
     NodeCounts {
         process,
         uptime: Duration::from_secs(uptime_seconds),
+        has_outcomes: true,
         services: [(ServiceId::default(), service)].into(),
     }
 }

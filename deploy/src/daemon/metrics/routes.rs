@@ -7,10 +7,10 @@ use shoal_manager_core::network::routes::{Issuer, issuer};
 use shoal_manager_core::store::Store;
 use shoal_operations::certificates;
 use shoal_operations::requests::Counters;
-use shoal_proto::requests::{BOUNDS_MS, Counts, NodeCounts};
+use shoal_proto::requests::{BOUNDS_MS, Counts, NodeCounts, Outcome};
 use shoal_proto::time::Timestamp;
 
-use super::page::{Metric, Page};
+use super::page::{Labels, Metric, Page};
 
 /// A proxy that hangs must not cost the other metrics of the node.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,10 +51,31 @@ fn add_counts(page: &mut Page, node: &NodeCounts) {
         .map(|(name, counts)| (vec![("service", (*name).to_owned())], *counts));
     page.table(REQUESTS, &Vec::from_iter(labelled));
 
+    if node.has_outcomes {
+        let samples = services
+            .iter()
+            .flat_map(|(name, counts)| by_outcome(name, counts));
+        page.family(
+            "shoal_route_outcomes_total",
+            "Requests that have ended",
+            samples,
+        );
+    }
+
     page.head(DURATIONS, "histogram", "Time until the head of the answer");
     for (name, counts) in &services {
         add_durations(page, name, counts);
     }
+}
+
+fn by_outcome(service: &str, counts: &Counts) -> [(Labels, u64); Outcome::ALL.len()] {
+    Outcome::ALL.map(|outcome| {
+        let labels = vec![
+            ("service", service.to_owned()),
+            ("outcome", outcome.as_str().to_owned()),
+        ];
+        (labels, counts.outcomes.get(outcome))
+    })
 }
 
 fn add_durations(page: &mut Page, service: &str, counts: &Counts) {
@@ -121,10 +142,14 @@ mod tests {
     #[test]
     fn buckets_are_cumulative_and_a_quiet_service_has_zeros() {
         let [web, quiet, removed] = [1, 2, 3].map(ServiceId::from_bits);
-        let mut node = NodeCounts::default();
+        let mut node = NodeCounts {
+            has_outcomes: true,
+            ..NodeCounts::default()
+        };
         node.services.entry(removed).or_default().clients.requests = 77;
         let counts = &mut node.services.entry(web).or_default().clients;
         counts.requests = 6;
+        counts.outcomes.ended[Outcome::BrokenOff as usize] = 2;
         counts.durations[0] = 1;
         counts.durations[2] = 2;
         counts.durations[BOUNDS_MS.len()] = 3;
@@ -137,6 +162,8 @@ mod tests {
         for end in [
             r#"requests_total{service="web"} 6"#,
             r#"requests_total{service="quiet"} 0"#,
+            r#"outcomes_total{service="web",outcome="broken-off"} 2"#,
+            r#"outcomes_total{service="quiet",outcome="success"} 0"#,
             r#"bucket{service="web",le="0.002"} 1"#,
             r#"bucket{service="web",le="10"} 3"#,
             r#"bucket{service="web",le="+Inf"} 6"#,

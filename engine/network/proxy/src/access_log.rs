@@ -16,6 +16,7 @@ use http::header::USER_AGENT;
 use http::request::Parts;
 use serde::Serialize;
 use shoal_proto::id::TaskId;
+use shoal_proto::requests::Outcome;
 use tokio::time::Instant;
 
 use crate::limits;
@@ -45,6 +46,9 @@ pub(crate) struct Line {
     path: String,
     user_agent: String,
     pub(crate) status: u16,
+    /// `None` if the request has not been admitted to a service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) outcome: Option<Outcome>,
     /// Length of the body that the task has sent.
     pub(crate) bytes: u64,
     /// Time until the end of the answer.
@@ -79,6 +83,7 @@ impl Line {
             path: printable(head.uri.path().as_bytes()),
             user_agent: printable(agent.map_or(&[], |agent| agent.as_bytes())),
             status: CLIENT_LEFT,
+            outcome: None,
             bytes: 0,
             duration_us: 0,
             service: None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_proto::requests::{BOUNDS_MS, Counts};
+use shoal_proto::requests::{BOUNDS_MS, Counts, Outcome};
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -46,6 +46,8 @@ impl Meter {
             meter: Arc::clone(self),
             began: now,
             answered: None,
+            outcome: None,
+            is_pinned: false,
         }
     }
 
@@ -60,13 +62,17 @@ impl Meter {
     }
 }
 
-/// A request that is open until this is dropped.
+/// A request or an attempt that is open until this is dropped. The drop counts its outcome, because a
+/// client that leaves cancels all other code.
 #[derive(Debug)]
 pub(crate) struct Measurement {
     meter: Arc<Meter>,
     began: Instant,
     /// The time of the answer's head; `None` before it.
     answered: Option<Instant>,
+    /// The outcome if the end came now; `None` for an attempt that says nothing about its task.
+    outcome: Option<Outcome>,
+    is_pinned: bool,
 }
 
 impl Measurement {
@@ -74,7 +80,31 @@ impl Measurement {
         self.answered = Some(now);
     }
 
-    /// Counts the result. A request whose client leaves before has none.
+    /// Keeps an attempt whose task a cookie has chosen out of the outcomes. Call it before any outcome.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only sticky routes pin"))]
+    pub(crate) fn note_pinned(&mut self) {
+        self.is_pinned = true;
+    }
+
+    /// Sets the outcome that counts unless a later one replaces it.
+    pub(crate) fn note(&mut self, outcome: Outcome) {
+        if !self.is_pinned && self.outcome.replace(outcome).is_none() {
+            self.meter.0.lock().counts.outcomes.begun += 1;
+        }
+    }
+
+    /// Takes the outcome back, because the task has got nothing after all.
+    pub(crate) fn withdraw(&mut self) {
+        if self.outcome.take().is_some() {
+            self.meter.0.lock().counts.outcomes.begun -= 1;
+        }
+    }
+
+    pub(crate) fn outcome(&self) -> Option<Outcome> {
+        self.outcome
+    }
+
+    /// Counts the status and the time until it. A request whose client leaves before has neither.
     pub(crate) fn count(&self, is_error: bool) {
         let duration_us = micros(self.answered.unwrap_or_else(Instant::now) - self.began);
         let bucket = BOUNDS_MS.partition_point(|bound_ms| bound_ms * 1000 < duration_us);
@@ -93,6 +123,9 @@ impl Drop for Measurement {
         let mut state = self.meter.0.lock();
         state.settle(now);
         state.open -= 1;
+        if let Some(outcome) = self.outcome {
+            state.counts.outcomes.ended[outcome as usize] += 1;
+        }
     }
 }
 
@@ -102,6 +135,8 @@ pub(crate) fn micros(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::requests::Outcomes;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -120,5 +155,22 @@ mod tests {
         assert_eq!((counts.requests, counts.errors), (1, 1));
         assert_eq!((counts.duration_us, counts.open_us), (5000, 50_000));
         assert_eq!(counts.durations[..4], [0, 0, 1, 0]);
+    }
+
+    #[tokio::test]
+    async fn only_the_last_outcome_of_an_unpinned_attempt_counts_and_only_at_its_end() {
+        let meter = Arc::new(Meter::default());
+        let outcomes = || meter.read(Instant::now()).outcomes;
+        let mut all = [(); 3].map(|()| meter.begin(Instant::now()));
+        all[0].note_pinned();
+        for attempt in &mut all {
+            attempt.note(Outcome::Success);
+            attempt.note(Outcome::BrokenOff);
+        }
+        all[1].withdraw();
+        assert_eq!((outcomes().begun, outcomes().all_ended()), (1, 0));
+
+        drop(all);
+        assert_eq!(outcomes(), Outcomes::of(Outcome::BrokenOff, 1));
     }
 }

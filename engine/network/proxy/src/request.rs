@@ -133,7 +133,8 @@ fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Rou
 async fn forward(connection: Arc<Connection>, routed: Routed) -> Result<Response<Answer>, Reply> {
     let mut exchange = routed.exchange;
     let upload = routed.request.body().progress();
-    let mut forwarding = Forwarding::new(&connection, routed.destination, routed.arrived);
+    let client = &mut exchange.measurement;
+    let mut forwarding = Forwarding::new(&connection, routed.destination, client, routed.arrived);
     let (response, attempt) = match forwarding.run(routed.request).await {
         Ok(answered) => answered,
         Err(reply) => {
@@ -146,8 +147,7 @@ async fn forward(connection: Arc<Connection>, routed: Routed) -> Result<Response
     let is_switch = head.status == StatusCode::SWITCHING_PROTOCOLS;
     let upgrades = routed.upgrade.zip(head.extensions.remove::<OnUpgrade>());
     if is_switch && upgrades.is_none() {
-        attempt.measurement.count(true);
-        exchange.fail(NO_ANSWER.status());
+        exchange.reject(attempt, NO_ANSWER.status());
         return Err(NO_ANSWER);
     }
 

@@ -99,6 +99,7 @@ impl Server {
         NodeCounts {
             process: self.id,
             uptime: now - self.started,
+            has_outcomes: true,
             services: meters.read(now),
         }
     }

@@ -161,6 +161,10 @@ impl Target {
         self.is_silent() || failed.is_some_and(|failed| now - failed < limits::AVOID)
     }
 
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.load(Relaxed)
+    }
+
     pub(crate) fn may_be_starting(&self) -> bool {
         !self.has_accepted.load(Relaxed) && self.created.elapsed() < limits::STARTUP
     }

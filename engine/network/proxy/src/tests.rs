@@ -4,6 +4,7 @@ mod attempts;
 mod bounds;
 mod decisions;
 mod hop;
+mod outcomes;
 mod peers;
 mod protocols;
 mod readiness;

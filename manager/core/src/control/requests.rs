@@ -1,4 +1,4 @@
-//! Stores the decisions that follow from the load: verdicts about canaries, and steps of the autoscaler.
+//! Stores the decisions that follow from the load: verdicts about canaries and sites, and steps of the autoscaler.
 //!
 //! Each decision was made on an earlier state. It changes nothing if a user or the cluster has acted since.
 
@@ -8,7 +8,8 @@ use shoal_proto::autoscale::Step;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::rollout::{Comparison, Hold, Verdict};
+use shoal_proto::requests::{Outcome, SiteFailure};
+use shoal_proto::rollout::{Comparison, Hold, Judgement, Verdict};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::time::Timestamp;
 
@@ -27,19 +28,23 @@ fn find(store: &Store, id: ServiceId) -> Option<&Arc<Service>> {
 
 pub(super) fn judge(
     store: &Store,
-    id: ServiceId,
-    spec_version: u64,
-    verdict: Verdict,
-    seen: Comparison,
+    judgement: Judgement,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
+    let Judgement {
+        id,
+        spec_version,
+        verdict,
+        comparison: seen,
+        class,
+    } = judgement;
     let is_current = |one: &&Arc<Service>| one.spec_version == spec_version && awaits_verdict(one);
     let Some(service) = find(store, id).filter(is_current) else {
         return Ok(done(Vec::new()));
     };
 
     let mut judged = match verdict {
-        Verdict::RollBack => roll_back(store, service, seen, now),
+        Verdict::RollBack => roll_back(store, service, seen, class, now),
         _ if hold(service) != Some(Hold::Canary) => return Ok(done(Vec::new())),
         Verdict::Promote => promote(store, service, seen, now),
         Verdict::Wait => wait(service, seen),
@@ -68,13 +73,19 @@ fn promote(store: &Store, service: &Arc<Service>, seen: Comparison, now: Timesta
     status.state = UpdateState::Updating;
     status.hold = None;
     status.is_promoted = true;
-    status.message = format!("update promoted after {}", figures(seen));
+    status.message = format!("update promoted after {}", figures(seen, None));
     promoted
 }
 
 /// Pauses the update as a failed one if the spec before it has become invalid.
-fn roll_back(store: &Store, service: &Arc<Service>, seen: Comparison, now: Timestamp) -> Service {
-    let reason = figures(seen);
+fn roll_back(
+    store: &Store,
+    service: &Arc<Service>,
+    seen: Comparison,
+    class: Option<Outcome>,
+    now: Timestamp,
+) -> Service {
+    let reason = figures(seen, class);
     let failed = Arc::new(revision::with_comparison(store, service, seen, now));
     let restored = revision::roll_back(store, &failed, Rollback::AfterFailure(&reason), now);
     restored.unwrap_or_else(|obstacle| {
@@ -85,6 +96,35 @@ fn roll_back(store: &Store, service: &Arc<Service>, seen: Comparison, now: Times
         status.message = format!("update paused due to {reason}; {}", obstacle.message);
         paused
     })
+}
+
+pub(super) fn site(
+    store: &Store,
+    id: ServiceId,
+    mut failure: Option<SiteFailure>,
+    now: Timestamp,
+) -> Planned {
+    let Some(service) = find(store, id) else {
+        return done(Vec::new());
+    };
+
+    let mut judged = Service::clone(service);
+    match (&mut failure, &service.site_failure) {
+        // The failure has only changed its kind.
+        (Some(new), Some(old)) => {
+            new.since = old.since;
+            new.revision = old.revision;
+        }
+        (Some(new), None) => {
+            judged.revision = Some(revision::judged(store, service, now));
+            new.revision = revision::blame(&mut judged, new.since);
+        }
+        (None, _) => {}
+    }
+    judged.site_failure = failure.map(Box::new);
+    done(Vec::from_iter(
+        (judged != **service).then(|| Change::update(judged)),
+    ))
 }
 
 pub(super) fn autoscale(

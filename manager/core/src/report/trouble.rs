@@ -16,6 +16,7 @@ pub mod jobs;
 mod kind;
 pub(super) mod nodes;
 pub(super) mod services;
+pub(super) mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -65,6 +66,7 @@ pub fn find(store: &Store, outside: &Outside, now: Timestamp) -> Vec<Trouble> {
     let mut all = cluster::all(store, voters);
     all.extend(nodes::all(store, voters.unwrap_or_default()));
     all.extend(services::all(store, now));
+    all.extend(store.services().filter_map(|one| sites::of(one)));
     all.extend(data::all(store));
     all.extend(backups::all(store));
     let hosts = outside.certificates.iter();

@@ -7,6 +7,7 @@ mod history;
 mod proven;
 mod rebalance;
 mod separation;
+mod sites;
 mod start_first;
 mod verdicts;
 

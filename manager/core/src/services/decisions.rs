@@ -1,10 +1,11 @@
-//! Decides by the load of services: judges canaries, and scales.
+//! Decides by the load of services: judges canaries, notices failing sites, and scales.
 //!
 //! ## Design notes
 //! Counters never enter raft. The leader asks an [`Observer`] for its [`Questions`], gets the [`Answers`] from the
 //! nodes, and sends the resulting requests. The observer lives in the leader's memory only. A new leader therefore
 //! counts the requests of canaries anew, and shrinks nothing until it has watched a service for five minutes.
 
+mod evidence;
 mod fisher;
 mod meter;
 mod scaler;
@@ -12,12 +13,14 @@ mod scaler;
 pub(crate) mod testing;
 mod trial;
 mod verdict;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::requests::NodeCounts;
 use shoal_proto::time::Timestamp;
 
@@ -26,6 +29,8 @@ use crate::store::Store;
 use scaler::Scaler;
 use trial::Trial;
 pub(crate) use verdict::{figures, shortage};
+use watch::Watch;
+pub(crate) use watch::is_watched;
 
 /// Time between two rounds of questions.
 pub const PERIOD: Duration = Duration::from_secs(5);
@@ -35,6 +40,8 @@ pub const PERIOD: Duration = Duration::from_secs(5);
 pub struct Questions {
     /// The services whose requests the serving nodes have to report.
     pub requests: BTreeSet<ServiceId>,
+    /// Whether the serving nodes have to report the requests of all services, without those of the tasks.
+    pub watches_sites: bool,
     /// The services whose tasks have to report their processor time.
     pub processors: BTreeSet<ServiceId>,
     /// The nodes of these tasks.
@@ -45,6 +52,8 @@ pub struct Questions {
 pub struct Answers {
     /// Has each node that was asked; `None` if it has not answered.
     pub requests: BTreeMap<NodeId, Option<NodeCounts>>,
+    /// The answers to [`Questions::watches_sites`], in the form of `requests`.
+    pub sites: BTreeMap<NodeId, Option<NodeCounts>>,
     pub processors: BTreeMap<TaskId, ProcessorTime>,
 }
 
@@ -61,6 +70,7 @@ pub struct ProcessorTime {
 pub struct Observer {
     trials: BTreeMap<ServiceId, Trial>,
     scalers: BTreeMap<ServiceId, Scaler>,
+    watches: BTreeMap<ServiceId, Watch>,
 }
 
 impl Observer {
@@ -77,6 +87,15 @@ impl Observer {
             if let Some(trial) = Trial::of(store, service, former.trials.remove(&id), now) {
                 questions.requests.insert(id);
                 self.trials.insert(id, trial);
+            }
+
+            if is_watched(service) && store.allows(Feature::SiteFailures) {
+                questions.watches_sites = true;
+                let watch = former
+                    .watches
+                    .remove(&id)
+                    .unwrap_or_else(|| Watch::new(now));
+                self.watches.insert(id, watch);
             }
 
             let Some(scaler) = Scaler::of(service, former.scalers.remove(&id)) else {
@@ -111,6 +130,14 @@ impl Observer {
             let step = scaler.observe(store, store.service(id)?, answers, now)?;
             Some(ControlRequest::Autoscale { id, step })
         });
-        verdicts.chain(steps).collect()
+
+        let sites = store.services().filter_map(|service| {
+            let id = service.id;
+            let watch = self.watches.get_mut(&id);
+            let failure = watch.and_then(|watch| watch.observe(store, service, answers, now));
+            let has_changed = failure != service.site_failure.as_deref().copied();
+            has_changed.then_some(ControlRequest::JudgeSite { id, failure })
+        });
+        verdicts.chain(steps).chain(sites).collect()
     }
 }

@@ -1,6 +1,7 @@
 //! Gives a service another spec, by an update or a rollback, and keeps the history of its specs.
 
 mod author;
+mod blame;
 mod bounds;
 mod history;
 mod proven;
@@ -23,9 +24,10 @@ use crate::slot::direction::{
 use crate::store::Store;
 pub use author::attribute;
 pub(crate) use author::attribute_service;
+pub(crate) use blame::blame;
 pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};
-pub(crate) use history::{is_same, with_comparison};
+pub(crate) use history::{is_same, judged, with_comparison};
 pub(crate) use proven::beyond_previous;
 
 /// The occasion of a rollback, which also names its target.

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, StatusCode, response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use shoal_proto::requests::Outcome;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
@@ -25,7 +26,7 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// A request that has a route. It counts as open until this is dropped.
 pub(crate) struct Exchange {
     request: Arc<OpenRequest>,
-    measurement: Measurement,
+    pub(super) measurement: Measurement,
     /// `None` until a task has answered.
     attempt: Option<Attempt>,
     /// `None` without an access log.
@@ -36,9 +37,10 @@ pub(crate) struct Exchange {
 impl Exchange {
     pub(super) fn new(
         request: Arc<OpenRequest>,
-        measurement: Measurement,
+        mut measurement: Measurement,
         line: Option<Box<Line>>,
     ) -> Self {
+        measurement.note(Outcome::Abandoned);
         Self {
             request,
             measurement,
@@ -48,14 +50,25 @@ impl Exchange {
         }
     }
 
-    /// Ends the request with an answer of the proxy. A client's own fault is not counted.
+    /// Ends the request with an answer of the proxy. A client's own fault is no error.
     pub(super) fn fail(mut self, status: StatusCode) {
-        if status.is_server_error() {
-            self.count(true);
+        // The failure of the last attempt says more than the proxy's status.
+        let failure = self.measurement.outcome().filter(|one| one.is_failure());
+        match status.is_server_error() {
+            true => self.note_status(failure.unwrap_or(Outcome::ServerError)),
+            false => self.measurement.note(Outcome::ClientError),
         }
         if let Some(line) = &mut self.line {
             line.status = status.as_u16();
         }
+    }
+
+    /// Ends the request with an answer of the proxy, because that of the task is invalid.
+    pub(super) fn reject(mut self, mut attempt: Attempt, status: StatusCode) {
+        attempt.measurement.count(true);
+        attempt.measurement.note(Outcome::BrokenOff);
+        self.measurement.note(Outcome::BrokenOff);
+        self.fail(status);
     }
 
     pub(super) fn note_answer(&mut self, head: &response::Parts, mut attempt: Attempt) {
@@ -74,20 +87,46 @@ impl Exchange {
             content_type.and_then(|name| name.strip_prefix(b"application/grpc")),
             Some([] | [b'+' | b';', ..])
         );
-        // The result of a gRPC call is in the trailers, unless the call has ended at once.
-        if head.status != StatusCode::OK || !is_grpc || head.headers.contains_key(GRPC_STATUS) {
-            self.count(head.status.is_server_error() || blames_server(&head.headers));
+        match (
+            Outcome::of_status(head.status.as_u16()),
+            grpc_outcome(&head.headers),
+        ) {
+            // The status of a gRPC call is in the trailers, unless the call has ended at once.
+            (_, None) if is_grpc && head.status == StatusCode::OK => self.note(Outcome::Success),
+            (Outcome::Success, Some(outcome))
+            | (_, Some(outcome @ Outcome::ServerError))
+            | (outcome, _) => self.note_status(outcome),
         }
     }
 
-    /// Counts the result, unless it is known already.
-    fn count(&mut self, is_error: bool) {
+    fn note(&mut self, outcome: Outcome) {
+        self.measurement.note(outcome);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.measurement.note(outcome);
+        }
+    }
+
+    /// Counts the status, unless one is known already.
+    fn note_status(&mut self, outcome: Outcome) {
         if !std::mem::replace(&mut self.is_counted, true) {
-            self.measurement.count(is_error);
+            self.note(outcome);
+            self.measurement.count(outcome.is_failure());
             if let Some(attempt) = &self.attempt {
-                attempt.measurement.count(is_error);
+                attempt.measurement.count(outcome.is_failure());
             }
         }
+    }
+
+    /// Notes that the task has not completed its answer.
+    fn note_break(&mut self) {
+        let so_far = self.measurement.outcome();
+        self.note_status(Outcome::BrokenOff);
+        // Endless streams end with their task, so each update would look like a failure.
+        let is_stopping = self
+            .attempt
+            .as_ref()
+            .is_some_and(|one| one.target.has_left());
+        self.note(so_far.filter(|_| is_stopping).unwrap_or(Outcome::BrokenOff));
     }
 
     /// Copies both ways after a switch of protocols, until both sides have closed.
@@ -119,17 +158,21 @@ impl Drop for Exchange {
         if let Some(Attempt { target, lease, .. }) = self.attempt.take() {
             target.release(connection.worker, lease, Instant::now());
         }
-        if let Some(line) = self.line.take() {
+        if let Some(mut line) = self.line.take() {
+            line.outcome = self.measurement.outcome();
             connection.server.log(line);
         }
     }
 }
 
-/// Returns whether the headers have a gRPC status that OpenTelemetry takes for an error of the
-/// server: unknown, deadline exceeded, unimplemented, internal, unavailable or data loss.
-fn blames_server(headers: &HeaderMap) -> bool {
-    let status = headers.get(GRPC_STATUS).map(|value| value.as_bytes());
-    matches!(status, Some(b"2" | b"4" | b"12" | b"13" | b"14" | b"15"))
+/// Returns `None` if the headers have no gRPC status. The errors of the server are those of
+/// OpenTelemetry: unknown, deadline exceeded, unimplemented, internal, unavailable and data loss.
+fn grpc_outcome(headers: &HeaderMap) -> Option<Outcome> {
+    Some(match headers.get(GRPC_STATUS)?.as_bytes() {
+        b"0" => Outcome::Success,
+        b"2" | b"4" | b"12" | b"13" | b"14" | b"15" => Outcome::ServerError,
+        _ => Outcome::ClientError,
+    })
 }
 
 pub(crate) enum Answer {
@@ -169,7 +212,7 @@ impl Body for Answer {
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
-                    exchange.count(blames_server(trailers));
+                    exchange.note_status(grpc_outcome(trailers).unwrap_or(Outcome::Success));
                 } else if let (Some(line), Some(data)) = (&mut exchange.line, frame.data_ref()) {
                     line.bytes += data.len() as u64;
                 }
@@ -178,8 +221,9 @@ impl Body for Answer {
             _ if upload
                 .as_ref()
                 .is_some_and(|upload| upload.fault.get().is_some()) => {}
-            // Only a gRPC call can be without a result here, and it has ended without a status.
-            Some(Err(_)) | None => exchange.count(true),
+            None if exchange.is_counted => {}
+            // The body is cut off, or a gRPC call has ended without a status.
+            Some(Err(_)) | None => exchange.note_break(),
         }
         Poll::Ready(frame)
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use shoal_proto::id::TaskId;
+use shoal_proto::requests::Outcome;
 use tokio::time::{Instant, timeout_at};
 
 use super::decision::Reply;
@@ -51,6 +52,8 @@ enum Setback {
 pub(super) struct Forwarding<'a> {
     connection: &'a Connection,
     destination: Arc<Destination>,
+    /// The measurement of the whole request.
+    client: &'a mut Measurement,
     deadline: Instant,
     pause: Duration,
     /// The tasks that have failed since the last pause.
@@ -67,11 +70,13 @@ impl<'a> Forwarding<'a> {
     pub(super) fn new(
         connection: &'a Connection,
         destination: Arc<Destination>,
+        client: &'a mut Measurement,
         now: Instant,
     ) -> Self {
         Self {
             connection,
             destination,
+            client,
             deadline: now + limits::WAIT,
             pause: limits::FIRST_PAUSE,
             tried: Vec::new(),
@@ -117,18 +122,20 @@ impl<'a> Forwarding<'a> {
         request: Request<Upload>,
         now: Instant,
     ) -> Result<(Response<Incoming>, Attempt), Setback> {
-        let measurement = target.meter.begin(now);
+        let mut measurement = target.meter.begin(now);
         let is_http2 = request.version() == Version::HTTP_2;
         let pooled = (!self.is_retry).then(|| target.reuse(self.connection.worker, is_http2, now));
         let lease = match pooled.flatten() {
             Some(lease) => Some(lease),
             // Boxed, because a TLS handshake would make the future of each request large.
-            None => Box::pin(self.connect(&target, is_http2, &measurement)).await,
+            None => Box::pin(self.connect(&target, is_http2, &mut measurement)).await,
         };
         let Some(mut lease) = lease else {
             return Err(Setback::Unsent(Box::new(request)));
         };
 
+        measurement.note(Outcome::Abandoned);
+        self.client.note(Outcome::Abandoned);
         let progress = request.body().progress();
         let limit = if is_http2 {
             limits::QUIET
@@ -146,7 +153,10 @@ impl<'a> Forwarding<'a> {
                 return Ok((response, attempt));
             }
             Some(Err(mut error)) => match error.take_message() {
-                Some(request) => return Err(Setback::Unsent(Box::new(request))),
+                Some(request) => {
+                    measurement.withdraw();
+                    return Err(Setback::Unsent(Box::new(request)));
+                }
                 None => Setback::Unanswered,
             },
             None => Setback::Final(LATE_ANSWER),
@@ -154,9 +164,12 @@ impl<'a> Forwarding<'a> {
 
         if let Some(&status) = progress.as_ref().and_then(|progress| progress.fault.get()) {
             let reply = Reply::Text(status, "the body of the request is incomplete\n");
+            measurement.note(Outcome::ClientError);
             return Err(Setback::Final(reply));
         }
         measurement.count(true);
+        measurement.note(Outcome::BrokenOff);
+        self.client.note(Outcome::BrokenOff);
         Err(setback)
     }
 
@@ -164,7 +177,7 @@ impl<'a> Forwarding<'a> {
         &mut self,
         target: &Target,
         is_http2: bool,
-        measurement: &Measurement,
+        measurement: &mut Measurement,
     ) -> Option<Lease> {
         let hop = self.connection.server.routing.load().hop.clone();
         let lease = target
@@ -175,6 +188,10 @@ impl<'a> Forwarding<'a> {
         if is_at_fault && !self.blamed.contains(&target.task) {
             self.blamed.push(target.task);
             measurement.count(true);
+            measurement.note(Outcome::Refused);
+        }
+        if self.was_refused {
+            self.client.note(Outcome::Refused);
         }
         lease.ok()
     }

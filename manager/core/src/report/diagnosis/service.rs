@@ -10,7 +10,7 @@ use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
 use crate::network::certificates::{State, Statuses, of_spec};
-use crate::report::trouble::{self, Trouble, hosts, jobs, services};
+use crate::report::trouble::{self, Trouble, hosts, jobs, services, sites};
 use crate::scheduler::exclusions;
 use crate::slot::Eligible;
 use crate::store::fate::has_ended_by_itself;
@@ -49,6 +49,7 @@ pub(super) fn findings(
     } = case;
     let mut troubles = of_ports(case);
     troubles.extend(trouble::around(store, service, hosts, now));
+    troubles.extend(sites::of(service));
     troubles.extend(jobs::of_runs(store, service));
     let mut findings = Vec::from_iter(troubles.into_iter().filter_map(Finding::of));
 

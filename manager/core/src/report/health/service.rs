@@ -10,9 +10,9 @@ use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::{Condition, Health, TaskHealth, tasks};
+use super::{Condition, Health, TaskHealth, Urgency, tasks};
 use crate::network::certificates::Statuses;
-use crate::report::trouble::{self, jobs, services};
+use crate::report::trouble::{self, jobs, services, sites};
 use crate::services::job::Progress;
 use crate::slot::is_up_to_date;
 use crate::slot::restart::is_gone;
@@ -79,6 +79,10 @@ impl<'a> ServiceHealth<'a> {
             let tasks = TaskHealth::of(store, service, now);
             rate(service, &tasks, error.unwrap_or_default())
         });
+        // Visitors who get errors matter more than a canary or a missing replica.
+        let failing = sites::of(service).and_then(|one| Health::of(&one));
+        let is_bad = health.condition.name_and_urgency().1 == Urgency::Bad;
+        let health = failing.filter(|_| !is_bad).unwrap_or(health);
         Self {
             health: health.or_trouble(trouble::around(store, service, hosts, now)),
             tasks: TaskCounts::of(store, service),

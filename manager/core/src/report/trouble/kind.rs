@@ -80,6 +80,10 @@ kinds! {
     /// [memory limit](../machines/memory.md#when-the-kernel-kills) within an hour. It is over after an hour without a
     /// kill, or when the task is replaced.
     Starving = Warn, MemoryLimit, health: Health::Degraded, why: Why::OutOfMemory, doctor: SERVICE_MEMORY;
+    /// At least a tenth of at least 20 routed requests have [failed](../monitor/failing-sites.md) for a minute.
+    SiteFailing = Bad, Requests, health: Health::Failing, why: Why::Requests, doctor: SERVICE_FAILING;
+    /// Running tasks have refused every routed connection for 30 s.
+    SiteRefusing = Bad, Requests, health: Health::Failing, why: Why::Requests, doctor: SERVICE_FAILING;
 
     /// An update has failed, and is paused. The next change of the service ends each problem of an update.
     UpdateFailed = Bad, Update, health: Health::UpdateFailed, why: Why::UpdatePaused, doctor: UPDATE_FAILED;
@@ -214,6 +218,7 @@ checks! {
     SERVICE_DOWN = of_problem("service-down"), "a service has no running task";
     SERVICE_DEGRADED = of_problem("service-degraded"), "a service lacks tasks, or they keep crashing";
     SERVICE_MEMORY = of_problem("service-memory"), "the memory limit of a service is too low for its processes";
+    SERVICE_FAILING = of_problem("service-failing"), "the routed requests of a service fail";
     UPDATE_FAILED = of_problem("update-failed"), "an update has failed, and was not taken back";
     UPDATE_UNDONE = of_problem("update-undone"), "a service does not run its last update";
     JOB_FAILED = of_problem("job-failed"), "a job fails, or is stuck";

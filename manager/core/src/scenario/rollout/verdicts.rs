@@ -1,7 +1,7 @@
 //! Canaries that their requests promote or roll back.
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::rollout::{Outcome, Steering, Verdict};
+use shoal_proto::rollout::{Judgement, Outcome, Steering, Verdict};
 use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{ServiceMode, UpdateOrder};
 
@@ -45,12 +45,13 @@ impl Web {
     /// Returns whether the verdict has changed the service.
     fn send(&mut self, spec_version: u64, verdict: Verdict) -> bool {
         let before = self.world.service(self.id);
-        let request = ControlRequest::JudgeCanaries {
+        let request = ControlRequest::JudgeCanaries(Judgement {
             id: self.id,
             spec_version,
             verdict,
             comparison: seen((50, 200), (0, 400)),
-        };
+            class: None,
+        });
         self.world.request(request).unwrap();
         self.world.service(self.id) != before
     }
@@ -87,6 +88,27 @@ fn a_good_canary_is_promoted_and_a_bad_one_is_rolled_back() {
                 (Outcome::Good, None),
             ]
         );
+    }
+}
+
+#[test]
+fn a_canary_that_hangs_or_lacks_its_pages_is_rolled_back_with_that_reason() {
+    use shoal_proto::requests::Outcome::{Abandoned, ClientError};
+
+    for (fault, reason) in [
+        (
+            Abandoned,
+            "100 clients that gave up waiting in 100 requests",
+        ),
+        (ClientError, "100 answers with 4xx in 100 requests"),
+    ] {
+        let mut web = waiting();
+        let mut load = Load::with_requests(100);
+        load.broken = Some("web:2");
+        load.fault = Some(fault);
+        load.run(&mut web.world, 15);
+        assert_eq!(web.state(), "rollback_completed 1 1 1");
+        assert!(web.message().contains(reason), "{}", web.message());
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::requests::{Counts, NodeCounts, ServiceCounts};
+use shoal_proto::requests::{Counts, NodeCounts, Outcome, Outcomes, ServiceCounts};
 
 #[derive(Debug, Default)]
 pub(super) struct Meter {
@@ -24,6 +24,9 @@ pub(super) struct Traffic {
     pub(super) tasks: BTreeMap<TaskId, Counts>,
     /// The requests of clients, also those that have reached no task.
     pub(super) requests: u64,
+    pub(super) outcomes: Outcomes,
+    /// The outcomes of each task before the first readings of the nodes, which cover an unknown time.
+    pub(super) earlier: Vec<(TaskId, Outcomes)>,
     /// The mean number of open requests, with those that wait for a task.
     pub(super) open_requests: f64,
     /// Whether the figures cover all serving nodes for the whole time.
@@ -47,11 +50,7 @@ impl Meter {
                 traffic.is_complete = false;
                 continue;
             };
-            let reading = Reading {
-                process: answer.process,
-                uptime: answer.uptime,
-                counts: answer.services.get(&service).cloned().unwrap_or_default(),
-            };
+            let reading = Reading::of(answer, service);
 
             match self.last.get(node) {
                 Some(last) if last.process == reading.process => traffic.add(last, &reading),
@@ -60,12 +59,35 @@ impl Meter {
                     traffic.add(&Reading::default(), &reading);
                     traffic.is_complete = false;
                 }
-                // The first counters of a node cover an unknown time.
-                None => traffic.is_complete = false,
+                None => {
+                    let tasks = reading.counts.tasks.iter();
+                    traffic
+                        .earlier
+                        .extend(tasks.map(|(task, one)| (*task, one.outcomes)));
+                    traffic.is_complete = false;
+                }
             }
             self.last.insert(*node, reading);
         }
         traffic
+    }
+}
+
+impl Reading {
+    fn of(answer: &NodeCounts, service: ServiceId) -> Self {
+        let mut counts = answer.services.get(&service).cloned().unwrap_or_default();
+        if !answer.has_outcomes {
+            for one in counts.tasks.values_mut().chain([&mut counts.clients]) {
+                let others =
+                    Outcomes::of(Outcome::Success, one.requests.saturating_sub(one.errors));
+                one.outcomes = Outcomes::of(Outcome::ServerError, one.errors).plus(others);
+            }
+        }
+        Self {
+            process: answer.process,
+            uptime: answer.uptime,
+            counts,
+        }
     }
 }
 
@@ -80,6 +102,7 @@ impl Traffic {
         let elapsed = later.uptime.saturating_sub(earlier.uptime);
         let clients = later.counts.clients.since(earlier.counts.clients);
         self.requests = self.requests.saturating_add(clients.requests);
+        self.outcomes = self.outcomes.plus(clients.outcomes);
         if !elapsed.is_zero() {
             self.open_requests += Duration::from_micros(clients.open_us).div_duration_f64(elapsed);
         }
@@ -101,6 +124,7 @@ mod tests {
         Some(NodeCounts {
             process,
             uptime: Duration::from_secs(uptime_seconds),
+            has_outcomes: false,
             services: [(
                 ServiceId::default(),
                 ServiceCounts {
@@ -111,6 +135,24 @@ mod tests {
             )]
             .into(),
         })
+    }
+
+    #[test]
+    fn the_errors_of_an_older_proxy_are_errors_of_the_server() {
+        let mut older = answer(1, 100, 10).unwrap();
+        older
+            .services
+            .entry(ServiceId::default())
+            .or_default()
+            .clients
+            .errors = 3;
+        let outcomes = Reading::of(&older, ServiceId::default())
+            .counts
+            .clients
+            .outcomes;
+        let expected =
+            Outcomes::of(Outcome::Success, 7).plus(Outcomes::of(Outcome::ServerError, 3));
+        assert_eq!(outcomes, expected);
     }
 
     #[test]

@@ -1,6 +1,10 @@
 //! Seeded chance and short forms for the tests of decisions.
 
+use shoal_proto::requests::{Outcome, Outcomes};
 use shoal_proto::rollout::Comparison;
+
+/// The chances of outcomes. The other requests succeed.
+pub(crate) type Mix = [(Outcome, f64)];
 
 /// The generator SplitMix64, with its seed.
 pub(crate) struct Dice(pub(crate) u64);
@@ -14,8 +18,18 @@ impl Dice {
         (mixed ^ (mixed >> 31)) as f64 / u64::MAX as f64
     }
 
-    pub(crate) fn hits(&mut self, tries: u64, chance: f64) -> u64 {
-        (0..tries).filter(|_| self.unit() < chance).count() as u64
+    pub(crate) fn outcomes(&mut self, requests: u64, mix: &Mix) -> Outcomes {
+        let mut all = Outcomes::default();
+        for _ in 0..requests {
+            let mut rest = self.unit();
+            let drawn = mix.iter().find(|(_, chance)| {
+                rest -= chance;
+                rest < 0.0
+            });
+            all.begun += 1;
+            all.ended[drawn.map_or(Outcome::Success, |one| one.0) as usize] += 1;
+        }
+        all
     }
 
     /// Returns a nearly normal number with the mean 0 and the standard deviation 1.

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{Comparison, Hold, Verdict};
+use shoal_proto::rollout::{Hold, Judgement, Verdict};
 use shoal_proto::time::Timestamp;
 
 use super::Answers;
+use super::evidence::Evidence;
 use super::meter::Meter;
-use super::verdict::{FEWEST_REQUESTS, judge, next_look};
+use super::verdict::{FEWEST_REQUESTS, next_look};
 use crate::slot::Freshness;
 use crate::slot::direction::{awaits_verdict, hold};
 use crate::store::Store;
@@ -19,8 +20,8 @@ use crate::store::Store;
 const PACE_KNOWN: Duration = Duration::from_secs(30);
 /// If the verdict takes longer at that pace, the update says that it lacks requests, and commands stop waiting.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Canaries that have failed all of this many requests need not wait for the first look.
-const FEWEST_OF_DEAD: u64 = 10;
+/// Time in which open attempts delay a promotion. They may hang, or be streams that never end.
+const SETTLING: Duration = Duration::from_secs(60);
 /// Shortest time between two such notes, each of which is a write to raft.
 const NOTE_PERIOD: Duration = Duration::from_secs(60);
 
@@ -30,7 +31,7 @@ pub(super) struct Trial {
     began: Timestamp,
     meter: Meter,
     tally: Tally,
-    /// The clients' requests for each serving task. A canary that refuses connections is avoided, and gets far fewer.
+    /// The unpinned requests for each serving task. A canary that refuses connections is avoided, and gets far fewer.
     fair_share: f64,
     noted_at: Timestamp,
 }
@@ -38,7 +39,7 @@ pub(super) struct Trial {
 /// The figures of a trial, and the looks at them.
 #[derive(Debug, Default)]
 struct Tally {
-    seen: Comparison,
+    seen: Evidence,
     /// Number of the canaries' requests at the last look.
     looked_at: u64,
     /// Whether the last look was allowed to promote.
@@ -82,19 +83,24 @@ impl Trial {
         self.count(store, service, answers);
 
         let is_ripe = hold(service) == Some(Hold::Canary);
-        let verdict = self.tally.look(is_ripe);
+        let is_settled = self.tally.seen.is_settled() || now.since(self.began) >= SETTLING;
+        let verdict = self.tally.look(is_ripe && is_settled);
         if verdict == Verdict::Wait {
             if !is_ripe || !self.needs_note(service, now) {
                 return None;
             }
             self.noted_at = now;
         }
-        Some(ControlRequest::JudgeCanaries {
+
+        let class = self.tally.seen.judge().1;
+        let class = class.filter(|_| verdict == Verdict::RollBack);
+        Some(ControlRequest::JudgeCanaries(Judgement {
             id: service.id,
             spec_version: self.spec_version,
             verdict,
-            comparison: self.tally.seen,
-        })
+            comparison: self.tally.seen.comparison(class),
+            class,
+        }))
     }
 
     fn count(&mut self, store: &Store, service: &Arc<Service>, answers: &Answers) {
@@ -103,24 +109,29 @@ impl Trial {
         let serving = store
             .tasks_of_service(service.id)
             .filter(|task| task.is_serving());
-        self.fair_share += traffic.requests as f64 / serving.count().max(1) as f64;
+        let tasks = traffic.tasks.values();
+        let pinned = tasks.map(|one| one.requests.saturating_sub(one.outcomes.begun));
+        let unpinned = pinned.fold(traffic.requests, u64::saturating_sub);
+        self.fair_share += unpinned as f64 / serving.count().max(1) as f64;
 
         let seen = &mut self.tally.seen;
+        let mut is_old = |task| Some(freshness.is_dirty(store, store.task(task)?));
         for (task, counts) in traffic.tasks {
-            let (requests, errors) = match store.task(task) {
-                None => continue,
-                Some(task) if freshness.is_dirty(store, task) => {
-                    (&mut seen.old_requests, &mut seen.old_errors)
-                }
-                Some(_) => (&mut seen.canary_requests, &mut seen.canary_errors),
-            };
-            *requests = requests.saturating_add(counts.requests);
-            *errors = errors.saturating_add(counts.errors.min(counts.requests));
+            match is_old(task) {
+                Some(true) => seen.old = seen.old.plus(counts.outcomes),
+                Some(false) => seen.canaries = seen.canaries.plus(counts.outcomes),
+                None => {}
+            }
+        }
+        for (task, outcomes) in traffic.earlier {
+            if is_old(task) == Some(true) {
+                seen.earlier = seen.earlier.plus(outcomes);
+            }
         }
     }
 
     fn needs_note(&self, service: &Service, now: Timestamp) -> bool {
-        let requests = self.tally.seen.canary_requests;
+        let requests = self.tally.seen.requests();
         let elapsed = now.since(self.began);
         let status = service.update_status.as_ref();
         match status.and_then(|status| status.comparison) {
@@ -140,10 +151,10 @@ impl Trial {
 impl Tally {
     /// Canaries are ripe after their monitoring period. Until then they can only be rolled back.
     fn look(&mut self, is_ripe: bool) -> Verdict {
-        let requests = self.seen.canary_requests;
-        let is_dead = requests >= FEWEST_OF_DEAD && self.seen.canary_errors == requests;
-        if is_dead && judge(self.seen) == Verdict::RollBack {
-            return Verdict::RollBack;
+        let requests = self.seen.requests();
+        let (verdict, _) = self.seen.judge();
+        if verdict == Verdict::RollBack && self.seen.is_dead() {
+            return verdict;
         }
 
         let has_ripened = is_ripe && !self.was_ripe && requests >= FEWEST_REQUESTS;
@@ -151,7 +162,6 @@ impl Tally {
             return Verdict::Wait;
         }
 
-        let verdict = judge(self.seen);
         // A verdict that is lost on its way to the store has to come again, so it uses up no look.
         if verdict == Verdict::RollBack || verdict == Verdict::Promote && is_ripe {
             return verdict;
@@ -164,25 +174,30 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::Dice;
+    use shoal_proto::requests::{Outcome, Outcomes};
+
+    use super::super::testing::{Dice, Mix};
     use super::*;
 
     const TRIALS: u64 = 1000;
 
-    /// Returns the number of rollbacks. Each canary is ripe after `ripe_at` requests.
     fn rollbacks(canary_rate: f64, old_rate: f64, old_tasks: u64, ripe_at: u64) -> usize {
+        let [canary, old] = [canary_rate, old_rate].map(|rate| [(Outcome::ServerError, rate)]);
+        mixed_rollbacks(&canary, &old, old_tasks, ripe_at)
+    }
+
+    /// Returns the number of rollbacks. Each canary is ripe after `ripe_at` requests.
+    fn mixed_rollbacks(canary: &Mix, old: &Mix, old_tasks: u64, ripe_at: u64) -> usize {
         let verdicts = (0..TRIALS).map(|seed| {
             let mut dice = Dice(seed);
             let mut tally = Tally::default();
             loop {
                 let requests = 1 + (dice.unit() * 30.0) as u64;
                 let seen = &mut tally.seen;
-                seen.canary_requests += requests;
-                seen.canary_errors += dice.hits(requests, canary_rate);
-                seen.old_requests += requests * old_tasks;
-                seen.old_errors += dice.hits(requests * old_tasks, old_rate);
+                seen.canaries = seen.canaries.plus(dice.outcomes(requests, canary));
+                seen.old = seen.old.plus(dice.outcomes(requests * old_tasks, old));
 
-                let is_ripe = seen.canary_requests >= ripe_at;
+                let is_ripe = seen.requests() >= ripe_at;
                 match tally.look(is_ripe) {
                     Verdict::Wait => {}
                     verdict => return verdict,
@@ -190,19 +205,21 @@ mod tests {
             }
         });
         let count = verdicts.filter(|one| *one == Verdict::RollBack).count();
-        println!("{canary_rate} against {old_rate} of {old_tasks} old tasks: {count} of {TRIALS}");
+        println!("{canary:?} against {old:?} of {old_tasks} old tasks: {count} of {TRIALS}");
         count
     }
 
     #[test]
     fn a_canary_that_answers_nothing_is_rolled_back_early_unless_the_old_tasks_fail_too() {
-        for (old_errors, verdict) in [(0, Verdict::RollBack), (800, Verdict::Wait)] {
+        for (old_outcome, verdict) in [
+            (Outcome::Success, Verdict::RollBack),
+            (Outcome::ServerError, Verdict::Wait),
+        ] {
             let mut tally = Tally {
-                seen: Comparison {
-                    canary_requests: 11,
-                    canary_errors: 11,
-                    old_requests: 800,
-                    old_errors,
+                seen: Evidence {
+                    canaries: Outcomes::of(Outcome::ServerError, 11),
+                    old: Outcomes::of(old_outcome, 800),
+                    ..Evidence::default()
                 },
                 ..Tally::default()
             };
@@ -219,6 +236,33 @@ mod tests {
         }
         assert!(rollbacks(0.3, 0.3, 1, 0) <= 10);
         assert!(rollbacks(0.05, 0.05, 1, 7000) <= 10);
+    }
+
+    #[test]
+    fn at_most_1_of_100_good_canaries_is_rolled_back_among_impatient_clients_and_scanners() {
+        for old_tasks in [0, 1, 3] {
+            for (impatient, scanners) in [(0.05, 0.1), (0.3, 0.0), (0.1, 0.5), (0.02, 0.9)] {
+                let mix = [
+                    (Outcome::ServerError, 0.01),
+                    (Outcome::BrokenOff, 0.002),
+                    (Outcome::Abandoned, impatient),
+                    (Outcome::ClientError, scanners),
+                ];
+                assert!(mixed_rollbacks(&mix, &mix, old_tasks, 0) <= 10);
+            }
+        }
+    }
+
+    #[test]
+    fn canaries_that_hang_cut_pages_off_or_lack_them_are_rolled_back_among_such_clients() {
+        let old = [(Outcome::Abandoned, 0.05), (Outcome::ClientError, 0.2)];
+        for fault in [
+            (Outcome::Abandoned, 0.1),
+            (Outcome::BrokenOff, 0.1),
+            (Outcome::ClientError, 0.75),
+        ] {
+            assert!(mixed_rollbacks(&[old[0], old[1], fault], &old, 1, 0) >= 950);
+        }
     }
 
     #[test]

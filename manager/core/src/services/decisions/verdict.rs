@@ -6,6 +6,7 @@
 //! with the old tasks, and both verdicts need evidence. Each look at the figures is another chance of a wrong
 //! rollback, so the next look waits for twice as many requests.
 
+use shoal_proto::requests::Outcome;
 use shoal_proto::rollout::{Comparison, Verdict};
 
 use super::fisher;
@@ -15,7 +16,7 @@ const FIRST_LOOK: u64 = 50;
 /// A promotion needs this many requests.
 pub(super) const FEWEST_REQUESTS: u64 = 200;
 /// Canaries that are not provably worse after this many requests are promoted.
-const MOST_REQUESTS: u64 = 3200;
+pub(super) const MOST_REQUESTS: u64 = 3200;
 
 /// A rollback needs this many errors, this much more in the rate of errors, and a chance of bad luck below this.
 const FEWEST_ERRORS: u64 = 5;
@@ -23,7 +24,7 @@ const SMALLEST_EXCESS: f64 = 0.01;
 const SIGNIFICANCE: f64 = 0.001;
 
 /// An early promotion needs 99 % confidence that the canaries' rate of errors is not higher by this much.
-const LARGEST_EXCESS: f64 = 0.03;
+pub(super) const LARGEST_EXCESS: f64 = 0.03;
 const STANDARD_ERRORS: f64 = 2.33;
 
 /// Fewer requests of old tasks are no measure, unless the canaries have few, too.
@@ -46,23 +47,26 @@ pub(super) fn judge(seen: Comparison) -> Verdict {
         false => (seen, LARGEST_EXCESS),
     };
 
-    let canary_rate = rate(seen.canary_errors, seen.canary_requests);
-    let is_worse = seen.canary_errors >= FEWEST_ERRORS
-        && canary_rate > rate(seen.old_errors, seen.old_requests) + SMALLEST_EXCESS
-        && fisher::chance(seen) < SIGNIFICANCE;
     match seen.canary_requests {
-        _ if is_worse => Verdict::RollBack,
+        _ if is_worse(seen, SIGNIFICANCE) => Verdict::RollBack,
         MOST_REQUESTS.. => Verdict::Promote,
         FEWEST_REQUESTS.. if highest_excess(seen) < largest_excess => Verdict::Promote,
         _ => Verdict::Wait,
     }
 }
 
-fn rate(errors: u64, requests: u64) -> f64 {
+pub(super) fn is_worse(seen: Comparison, significance: f64) -> bool {
+    let canary_rate = rate(seen.canary_errors, seen.canary_requests);
+    seen.canary_errors >= FEWEST_ERRORS
+        && canary_rate > rate(seen.old_errors, seen.old_requests) + SMALLEST_EXCESS
+        && fisher::chance(seen) < significance
+}
+
+pub(super) fn rate(errors: u64, requests: u64) -> f64 {
     errors as f64 / requests.max(1) as f64
 }
 
-fn lacks_measure(seen: Comparison) -> bool {
+pub(super) fn lacks_measure(seen: Comparison) -> bool {
     seen.old_requests < FEWEST_OLD_REQUESTS.min(seen.canary_requests / 10)
 }
 
@@ -78,7 +82,7 @@ fn against_allowed_rate(seen: Comparison) -> Comparison {
 }
 
 /// Returns the upper end of Agresti and Caffo's interval for the difference of the rates, which holds without errors, too.
-fn highest_excess(seen: Comparison) -> f64 {
+pub(super) fn highest_excess(seen: Comparison) -> f64 {
     let estimate = |errors: u64, requests: u64| {
         let requests = requests as f64 + 2.0;
         let rate = (errors as f64 + 1.0) / requests;
@@ -89,10 +93,18 @@ fn highest_excess(seen: Comparison) -> f64 {
     canary_rate - old_rate + STANDARD_ERRORS * (canary_variance + old_variance).sqrt()
 }
 
-/// Returns the figures as text for users.
-pub(crate) fn figures(seen: Comparison) -> String {
+/// Returns the figures as text for users. `class` is the only outcome that they count, if there is one.
+pub(crate) fn figures(seen: Comparison, class: Option<Outcome>) -> String {
+    let errors = match class {
+        None | Some(Outcome::Success) => "errors",
+        Some(Outcome::ClientError) => "answers with 4xx",
+        Some(Outcome::ServerError) => "answers with 5xx",
+        Some(Outcome::BrokenOff) => "broken answers",
+        Some(Outcome::Refused) => "refused connections",
+        Some(Outcome::Abandoned) => "clients that gave up waiting",
+    };
     format!(
-        "{} errors in {} requests of the canaries, against {} in {} of the old tasks",
+        "{} {errors} in {} requests of the canaries, against {} in {} of the old tasks",
         seen.canary_errors, seen.canary_requests, seen.old_errors, seen.old_requests
     )
 }
@@ -102,7 +114,7 @@ pub(crate) fn shortage(seen: Comparison) -> String {
     let needed = next_look(seen.canary_requests).max(FEWEST_REQUESTS);
     format!(
         "update waits until its canaries have had {needed} requests (so far {})",
-        figures(seen)
+        figures(seen, None)
     )
 }
 

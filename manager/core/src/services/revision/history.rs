@@ -10,7 +10,7 @@ use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::Difference;
+use super::{Difference, blame};
 use crate::slot::Freshness;
 use crate::slot::crashes::{has_failed_in_place, is_crash_looping};
 use crate::slot::direction::changes_tasks;
@@ -88,7 +88,7 @@ pub fn last_good<'a>(
 }
 
 /// Returns the record of the current spec without regard to a crash loop, which may pass and is not stored.
-pub(super) fn judged(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revision {
+pub(crate) fn judged(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revision {
     let mut revision = service.revision.clone().unwrap_or(Revision {
         number: 1,
         created_at: service.meta.created_at,
@@ -115,6 +115,9 @@ pub(super) fn judged(store: &Store, service: &Arc<Service>, now: Timestamp) -> R
         && works(store, service, now)
     {
         revision.outcome = Outcome::Good;
+    }
+    if revision.has_failed_requests {
+        blame::mark(&mut revision);
     }
     revision
 }
@@ -172,8 +175,9 @@ pub(super) fn record(
         return;
     }
 
-    // A spec with the same tasks works as well or as badly as the one before.
-    let inherited = if difference == Difference::Tasks {
+    // A spec with the same tasks works as well or as badly as the one before, unless its routes were at fault.
+    let serves_anew = !blame::serves_alike(&old.spec, &new.spec);
+    let inherited = if difference == Difference::Tasks || serves_anew && left.has_failed_requests {
         Revision::default()
     } else {
         left.clone()
@@ -202,6 +206,9 @@ pub(super) fn record(
         alike.for_each(|revision| revision.outcome = Outcome::RolledBack);
     } else if difference == Difference::Tasks && is_crash_looping(store, old, now) {
         alike.for_each(note_crash_loop);
+    }
+    if serves_anew {
+        blame::mark_vain_cure(old, new);
     }
     shorten(new);
 }

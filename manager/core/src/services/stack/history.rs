@@ -87,7 +87,7 @@ pub(super) fn check_size(spec: &StackSpec) -> Result<(), Failure> {
 
 /// Makes `next` the newest revision. An unchanged file deploys the newest revision again instead.
 pub(super) fn record(store: &Store, stack: &mut Stack, mut next: StackRevision) {
-    let is_broken = has_brought_crash_loop(store, stack, next.created_at);
+    let is_broken = has_broken_service(store, stack, next.created_at);
     let newest = &mut stack.revision;
     if newest.spec == next.spec && newest.rollback_to == next.rollback_to {
         newest.state = StackState::Deploying;
@@ -105,8 +105,8 @@ pub(super) fn record(store: &Store, stack: &mut Stack, mut next: StackRevision) 
     shorten(stack);
 }
 
-/// Returns whether a service keeps crashing with tasks that the newest revision has changed.
-fn has_brought_crash_loop(store: &Store, stack: &Stack, now: Timestamp) -> bool {
+/// Returns whether a service keeps crashing, or fails its requests, by a change of the newest revision.
+fn has_broken_service(store: &Store, stack: &Stack, now: Timestamp) -> bool {
     let Some(before) = stack.last_good() else {
         return false;
     };
@@ -115,7 +115,11 @@ fn has_brought_crash_loop(store: &Store, stack: &Stack, now: Timestamp) -> bool 
             let wanted = revision.spec.services.get(&service.spec.name);
             wanted.is_some_and(|one| has_same_tasks(&service.spec, &adapted(one, &service.spec)))
         };
-        is_in(&stack.revision) && !is_in(before) && is_crash_looping(store, &service, now)
+        let has_failed_requests = service.revision.as_ref().is_some_and(|own| {
+            own.has_failed_requests && own.created_at >= stack.revision.created_at
+        });
+        is_in(&stack.revision)
+            && (has_failed_requests || !is_in(before) && is_crash_looping(store, &service, now))
     })
 }
 

@@ -154,6 +154,7 @@ fn service() -> Object {
     };
     service.spec.routes = parse_routes("a.test/api:80,certificate=site").unwrap();
     service.spec.promotes_itself = true;
+    service.spec.failure_percent = Some(1);
     service.spec.autoscale = Autoscale {
         bounds: Some(Bounds { min: 1, max: 2 }),
         target: Some(autoscale::Target::OpenRequests(1)),
@@ -162,8 +163,10 @@ fn service() -> Object {
     service.revision = Some(Revision {
         author: "ann".into(),
         comparison: Some(Default::default()),
+        has_failed_requests: true,
         ..Revision::default()
     });
+    service.site_failure = Some(Box::default());
     service.autoscaled = Some(Box::default());
     service.stops_after = vec![Default::default()];
     service.proven = Some(Arc::default());

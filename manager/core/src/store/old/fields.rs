@@ -230,6 +230,16 @@ impl Restrict for Service {
                 revision.author.clear();
             }
         }
+        if !Feature::SiteFailures.is_in(level) {
+            self.site_failure = None;
+            let former = self
+                .history
+                .iter_mut()
+                .map(|one| &mut Arc::make_mut(one).revision);
+            for revision in former.chain(&mut self.revision) {
+                revision.has_failed_requests = false;
+            }
+        }
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
         }

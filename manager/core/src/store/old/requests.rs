@@ -59,6 +59,7 @@ pub const VOLUMES: Need = Named(Feature::Volumes, "managing the volumes of all n
 
 pub const IMPORTS: Need = Named(Feature::EndedTasks, "the import of ended tasks");
 pub const PASSWORDS: Need = Named(Feature::PasswordChanges, "changing a target's password");
+const SITES: Need = Named(Feature::SiteFailures, "judging a site");
 pub const SOUNDNESS: Need = Named(Feature::SoundBackups, "this command about backups");
 
 /// The match names every request, so a new one does not compile without its row.
@@ -84,7 +85,8 @@ fn needs_of(request: &ControlRequest) -> &'static [Need] {
             &[BACKUPS, SOUNDNESS]
         }
         R::Backups(_) => &[BACKUPS],
-        R::JudgeCanaries { .. } | R::Autoscale { .. } => &[DECISIONS],
+        R::JudgeCanaries(_) | R::Autoscale { .. } => &[DECISIONS],
+        R::JudgeSite { .. } => &[SITES],
         R::Problems(_) => &[PROBLEMS],
         R::Receivers(_) => &[RECEIVERS],
         R::Certificates(_) => &[ROUTES],

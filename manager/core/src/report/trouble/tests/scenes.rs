@@ -13,6 +13,7 @@ use shoal_proto::object::{
     Cluster, MoveCause, MoveFailure, Recovery, Service, UpdateState, UpdateStatus, Volume,
 };
 use shoal_proto::receiver::{Outage, Receiver};
+use shoal_proto::requests::SiteFailure;
 use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
     IpamConfig, Mount, MountKind, NetworkSpec, Protocol, ServiceMode, ServiceSpec, VolumeAffinity,
@@ -59,6 +60,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::CrashLoopDegraded => crash(world, 2, false),
         Kind::CrashLoopDown => crash(world, 1, false),
         Kind::Starving => starve(world),
+        Kind::SiteFailing | Kind::SiteRefusing => fail_requests(world, kind),
         Kind::UpdateFailed => update(world, UpdateState::Paused),
         Kind::RollingBack => update(world, UpdateState::RollbackStarted),
         Kind::RolledBack => update(world, UpdateState::RollbackCompleted),
@@ -176,6 +178,17 @@ fn starve(world: &mut World) {
         // The news must not be taken for a mere report of a listener.
         status.listens = true;
         status.is_starving = true;
+    });
+}
+
+fn fail_requests(world: &mut World, kind: Kind) {
+    start(world, replicated("web", 1));
+    change_service(world, |web| {
+        web.spec.routes = parse_routes("http://web.test:80").unwrap();
+        web.site_failure = Some(Box::new(SiteFailure {
+            is_refusing: kind == Kind::SiteRefusing,
+            ..SiteFailure::default()
+        }));
     });
 }
 
