@@ -113,9 +113,12 @@ pub struct Order {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Setback {
-    /// Number of failed attempts in a row.
+    /// Number of failed attempts in a row, without those that had a passing error.
     pub count: u32,
-    /// Time of the first of them.
+    /// Number of passing errors since the last other failure.
+    #[serde(skip_serializing_if = "crate::codec::is_default")]
+    pub passing_count: u32,
+    /// Time of the first failure of either kind.
     pub since: Timestamp,
     pub retry_at: Timestamp,
     /// The directory that was tried. Another one is tried at once.

@@ -118,6 +118,8 @@ pub enum Feature {
     EndedTasks,
     /// The cluster stores the retention of backups that an admin has set for a service.
     RetentionFloors,
+    /// Routes take the PROXY protocol and leave other nodes to another proxy, and orders wait by their cause.
+    Edge,
     /// The password of a backup target can change.
     PasswordChanges,
     /// Services store that their routed requests fail, and revisions that they have brought such failures.
@@ -183,6 +185,7 @@ impl Feature {
             Self::BlockedUpdates
             | Self::EndedTasks
             | Self::RetentionFloors
+            | Self::Edge
             | Self::PasswordChanges
             | Self::SiteFailures
             | Self::GuardedPayloads

@@ -90,6 +90,9 @@ pub struct RoutingSpec {
     pub allows_clear: bool,
     /// Clients whose `X-Forwarded-` headers are believed.
     pub trusted_proxies: Vec<IpNet>,
+    /// Clients that must begin each connection with a header of the PROXY protocol.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proxy_protocol: Vec<IpNet>,
     pub has_access_log: bool,
     /// Patterns of hosts on which several stacks may have routes, see [`is_within`].
     pub shared_hosts: Vec<String>,
@@ -116,6 +119,8 @@ pub struct ProxyRecord {
     pub hop: Option<KeyPair>,
     pub acme_thumbprint: Option<String>,
     pub trusted_proxies: Vec<IpNet>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proxy_protocol: Vec<IpNet>,
     pub has_access_log: bool,
 }
 

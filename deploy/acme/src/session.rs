@@ -1,7 +1,7 @@
 //! The steps of ACME: the account, an order, its completion, and the time for a renewal.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::time::Duration;
 
@@ -129,8 +129,17 @@ impl Session {
             return Err(self.cause(stored).await);
         }
 
+        // A certificate has used up one of the week's, so no refusal of its download ends the order.
+        let is_issued = matches!(
+            order.state().status,
+            OrderStatus::Processing | OrderStatus::Valid
+        );
+        let chain = result.map_err(|error| match error.loss {
+            Loss::Order if is_issued => error.losing(Loss::Nothing),
+            _ => error,
+        });
         let pair = KeyPair {
-            chain: Private(result?),
+            chain: Private(chain?),
             key: stored.key.clone(),
         };
         // The order stays open, because each new one would use up one of the week's certificates.

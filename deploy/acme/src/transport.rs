@@ -9,7 +9,8 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use instant_acme::{AccountBuilder, BodyWrapper, BytesResponse, HttpClient, Problem};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::WantsClientCert;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use shoal_proto::error::chain;
 
 use crate::error::{Error, Loss, RetryAfter};
@@ -19,6 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ANSWER_BYTES: usize = 256 << 10;
 /// The pause between two questions about a renewal, if the server names none.
 const DEFAULT_PAUSE: HeaderValue = HeaderValue::from_static("21600");
+/// The pause after a rate limit, if the server names none. Other passing errors are repeated within seconds.
+const DEFAULT_LIMIT_PAUSE: RetryAfter = RetryAfter::Delay(Duration::from_mins(15));
 
 /// An ACME server, and the means to reach it.
 #[derive(Debug, Clone)]
@@ -44,7 +47,7 @@ impl Server {
             ));
         }
 
-        let mut builder = client_builder(trusted)?;
+        let mut builder = client_builder(|tls| tls.with_root_certificates(trusted))?;
         if uri.host() == Some("localhost") {
             // The proxy of the environment has another localhost.
             builder = builder.no_proxy();
@@ -81,8 +84,9 @@ impl Server {
         let header = answer.headers().get(RETRY_AFTER);
         let retry_after = header.and_then(|value| RetryAfter::parse(value.to_str().ok()?));
         if let Some(error) = refusal(&head.method, &url, answer.status(), &body) {
+            let is_limit = answer.status() == StatusCode::TOO_MANY_REQUESTS;
             return Err(Error {
-                retry_after,
+                retry_after: retry_after.or(is_limit.then_some(DEFAULT_LIMIT_PAUSE)),
                 ..error
             });
         }
@@ -140,13 +144,17 @@ fn refusal(method: &Method, url: &str, status: StatusCode, body: &[u8]) -> Optio
     })
 }
 
-pub(crate) fn client_builder(roots: RootCertStore) -> Result<reqwest::ClientBuilder, Error> {
+/// `trust` chooses the certificates that the client accepts.
+pub(crate) fn client_builder(
+    trust: impl FnOnce(
+        ConfigBuilder<ClientConfig, WantsVerifier>,
+    ) -> ConfigBuilder<ClientConfig, WantsClientCert>,
+) -> Result<reqwest::ClientBuilder, Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| Error::new(chain(&error)))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+        .map_err(|error| Error::new(chain(&error)))?;
+    let tls = trust(tls).with_no_client_auth();
     Ok(reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(reqwest::redirect::Policy::none()))

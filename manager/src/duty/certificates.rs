@@ -3,6 +3,8 @@
 
 mod order;
 
+use std::time::Duration;
+
 use shoal_manager_core::network::certificates::{self, Job, record};
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{Certificate, CertificateRequest, Issued, RouteKeys};
@@ -18,15 +20,20 @@ use crate::handle::ManagerHandle;
 const WRITES_OF_KEYS: usize = 5;
 /// Largest number of jobs that sign or remove at a time. They never wait for the jobs that talk to the authority.
 const LOCAL_AT_ONCE: usize = 8;
+const CHECK_PERIOD: Duration = Duration::from_mins(1);
+/// Largest number of hosts whose addresses are asked for a challenge at a time.
+const CHECKS_AT_ONCE: usize = 16;
 
 pub(super) struct Certificates {
     local_turns: Semaphore,
+    check_turns: Semaphore,
 }
 
 impl Default for Certificates {
     fn default() -> Self {
         Self {
             local_turns: Semaphore::new(LOCAL_AT_ONCE),
+            check_turns: Semaphore::new(CHECKS_AT_ONCE),
         }
     }
 }
@@ -59,9 +66,13 @@ impl Duty for Certificates {
     }
 
     async fn work(&self, work: Work, job: Job) -> Result<(), Failure> {
-        let _turn = match job.talks_to_authority() {
-            true => None,
-            false => Some(self.local_turns.acquire().await),
+        let _turn = match job {
+            Job::Check(_) => {
+                tokio::time::sleep(CHECK_PERIOD).await;
+                Some(self.check_turns.acquire().await)
+            }
+            _ if job.talks_to_authority() => None,
+            _ => Some(self.local_turns.acquire().await),
         };
         // Many jobs can wait for their turn, and the steps need much memory.
         let result = Box::pin(work.perform(&job)).await;
@@ -104,6 +115,7 @@ impl Work {
             Job::Order(host) => self.order(self.record(host)).await,
             Job::Continue(host) => self.resume(self.record(host)).await,
             Job::Ask(host) => self.ask(self.record(host)).await,
+            Job::Check(host) => self.check(host).await,
         }
     }
 

@@ -81,6 +81,9 @@ pub trait Authority: Send + Sync {
         order: &certificate::Order,
     ) -> Result<Issued, Rebuff>;
 
+    /// Asks for a challenge as the authority does. Returns the troubles as text for users; empty if there is none.
+    async fn check(&self, store: &Store, host: &str) -> String;
+
     /// Returns `None` if the server does not tell when to renew.
     async fn window(&self, store: &Store, pair: &KeyPair) -> Result<Option<Window>, Rebuff>;
 }
@@ -89,12 +92,12 @@ pub trait Authority: Send + Sync {
 #[derive(Debug, Default)]
 pub struct Rebuff {
     pub message: String,
-    /// The result of the cluster's own request for a challenge that has failed; may be empty.
-    pub hint: String,
     /// `None` unless the server has named a pause.
     pub retry_after: Option<Duration>,
     /// Whether an open order cannot be continued.
     pub ends_order: bool,
+    /// Whether the authority did not get the answer to its challenge.
+    pub is_of_validation: bool,
     /// Whether the server does not know the account any more.
     pub ends_account: bool,
 }

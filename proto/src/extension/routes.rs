@@ -18,6 +18,7 @@ pub const ROUTE_ACCESS_LOG: &str = "shoal.route-access-log";
 pub const ROUTE_ENCRYPTION: &str = "shoal.route-encryption";
 pub const ROUTE_FAILURE_SHARE: &str = "shoal.route-failure-share";
 pub const ROUTE_NODES: &str = "shoal.route-nodes";
+pub const ROUTE_PROXY_PROTOCOL: &str = "shoal.route-proxy-protocol";
 pub const ROUTE_SHARED_HOSTS: &str = "shoal.route-shared-hosts";
 pub const ROUTE_TRUSTED_PROXIES: &str = "shoal.route-trusted-proxies";
 pub const UPDATE_PROMOTE: &str = "shoal.update-promote";
@@ -133,6 +134,20 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
                 list(text, "none", subnet).map(|all| spec.routing.trusted_proxies = all)
             },
             reset: |spec| spec.routing.trusted_proxies.clear(),
+        },
+        Extension {
+            label: ROUTE_PROXY_PROTOCOL,
+            help: "TCP balancers that must name each visitor in the PROXY protocol",
+            flag: Flag::Commas("CIDR|none"),
+            values: "up to 256 addresses or subnets with commas between them, or none",
+            default: "none",
+            example: "10.2.0.0/16",
+            is_secret: false,
+            deployer: Allowed::Nothing,
+            set: |spec, text| {
+                list(text, "none", subnet).map(|all| spec.routing.proxy_protocol = all)
+            },
+            reset: |spec| spec.routing.proxy_protocol.clear(),
         },
         Extension {
             label: ROUTE_SHARED_HOSTS,

@@ -101,6 +101,8 @@ impl Below {
             routes::ROUTE_FAILURE_SHARE => Self::Waits(F::SiteFailures),
             // No node boots alone or stores a secret below it, so a service may opt out beforehand.
             own::BOOT_ALONE | own::STORE_SECRETS => Self::Waits(F::Alone),
+            // An old label must not lock a balancer out that sends no header.
+            routes::ROUTE_PROXY_PROTOCOL => Self::RefusedIfNew(F::Edge, Renamed),
             _ => Self::Works,
         }
     }

@@ -92,6 +92,41 @@ impl Site {
 }
 
 #[test]
+fn a_balancer_names_its_visitors_and_learns_of_a_node_that_is_cut_off() -> anyhow::Result<()> {
+    let site = Site::up("routes-edge", 1, 1)?;
+    let lab = &site.lab;
+    lab.load_image(&["m1"])?;
+    let flags = "--init --constraint node.hostname==m1 -l shoal.route=shop.test:80";
+    lab.service("m1", "web", flags, &["sh", "-c", ECHO])?;
+    site.await_answer("w1", "https://shop.test/", "HTTP_X_REAL_IP=")?;
+
+    site.shoal("swarm update --route-proxy-protocol 127.0.0.1")?;
+    let line = "curl -sSk -m 5 --haproxy-protocol --connect-to ::127.0.0.1: https://shop.test/";
+    until(30, "w1 takes the PROXY protocol", || {
+        let answer = lab.on("w1", &Vec::from_iter(line.split(' ')))?.ok()?;
+        ensure!(answer.contains("HTTP_X_REAL_IP=127.0.0.1\n"), "{answer}");
+        Ok(())
+    })?;
+
+    let ready = "-i http://w1/.well-known/shoal/ready";
+    let manager = lab.address("m1")?;
+    let route = |verb| {
+        lab.on("w1", &["ip", "route", verb, "blackhole", &manager])?
+            .ok()
+    };
+    site.await_answer("w1", ready, " 200 ")?;
+    route("add")?;
+    until(60, "w1 fails the check", || {
+        let answer = site.curl(&lab.address("w1")?, ready)?;
+        ensure!(answer.contains("no task in reach"), "{answer}");
+        Ok(())
+    })?;
+    route("del")?;
+    site.await_answer("w1", ready, " 200 ")?;
+    site.lab.down()
+}
+
+#[test]
 fn every_node_serves_https_and_no_request_crosses_in_clear() -> anyhow::Result<()> {
     let site = Site::up("routes", 1, 1)?;
     let lab = &site.lab;

@@ -16,7 +16,7 @@ use crate::local;
 
 const HOST: &str = "shop.example.com";
 
-/// The status, further lines of the head, and the body.
+/// The status, further lines of the head, and the body, in which `BASE` stands for the server's URL.
 type Answer = (u16, &'static str, String);
 
 /// A server that creates accounts, and gives prepared answers to all other requests.
@@ -58,6 +58,7 @@ impl Mock {
                     payloads.lock().push(payload);
                     answers.next().unwrap()
                 });
+                let body = body.replace("BASE", &base);
                 let answer = format!(
                     "HTTP/1.1 {status} \r\nReplay-Nonce: n\r\nLocation: {base}/new\r\n{lines}\
                      Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -76,7 +77,7 @@ impl Mock {
     }
 }
 
-fn acceptor(pair: &KeyPair) -> TlsAcceptor {
+pub(crate) fn acceptor(pair: &KeyPair) -> TlsAcceptor {
     let key = PrivateKeyDer::from_pem_slice(pair.key.0.as_bytes()).unwrap();
     let config = rustls::ServerConfig::builder().with_no_client_auth();
     let config = config.with_single_cert(certificates(&pair.chain.0), key);
@@ -84,7 +85,7 @@ fn acceptor(pair: &KeyPair) -> TlsAcceptor {
 }
 
 /// Returns the path and the signed payload of a request.
-async fn receive(stream: impl AsyncRead + Unpin) -> (String, Value) {
+pub(crate) async fn receive(stream: impl AsyncRead + Unpin) -> (String, Value) {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while stream.read_line(&mut head).await.unwrap() > 2 {}
@@ -140,6 +141,29 @@ async fn a_rate_limit_tells_its_time_and_causes_no_second_order() {
         (Some(delay), Loss::Nothing)
     );
     assert_eq!(mock.payloads.lock().len(), 1);
+}
+
+#[tokio::test]
+async fn a_rate_limit_without_a_time_is_not_repeated_within_seconds() {
+    let mock = Mock::start(vec![problem(429, "", "rateLimited")]).await;
+    let error = mock.session().await.order(HOST, None).await.unwrap_err();
+    let delay = RetryAfter::Delay(Duration::from_mins(15));
+    assert_eq!(error.retry_after, Some(delay));
+}
+
+#[tokio::test]
+async fn a_refused_download_keeps_the_order_of_its_certificate() {
+    let order = json!({
+        "status": "valid", "authorizations": [], "finalize": "", "certificate": "BASE/certificate",
+    });
+    let valid = (200, "", order.to_string());
+    let refusal = problem(404, "", "malformed");
+    let mock = Mock::start(vec![pending(), valid.clone(), valid, refusal]).await;
+    let session = mock.session().await;
+    let order = session.order(HOST, None).await.unwrap();
+    let error = session.complete(HOST, &order).await.unwrap_err();
+    assert_eq!(error.message, "the authority reports malformed: no");
+    assert_eq!(error.loss, Loss::Nothing);
 }
 
 #[tokio::test]

@@ -61,9 +61,9 @@ fn rebuff(error: Error) -> Rebuff {
     let now = SystemClock.now();
     Rebuff {
         message: error.message,
-        hint: String::new(),
         retry_after: error.retry_after.map(|after| after.time(now).since(now)),
         ends_order: error.loss != Loss::Nothing,
+        is_of_validation: error.loss == Loss::Validation,
         ends_account: error.loss == Loss::Account,
     }
 }
@@ -104,13 +104,12 @@ impl Authority for Issuers {
 
     async fn complete(&self, store: &Store, host: &str, order: &Order) -> Result<Issued, Rebuff> {
         let completion = async { session(store).await?.complete(host, order).await };
-        match (completion.await, account(store)) {
-            (Err(error), Some(account)) if error.loss == Loss::Validation => Err(Rebuff {
-                hint: self_check(host, HTTP_PORT, &account.thumbprint).await,
-                ..rebuff(error)
-            }),
-            (result, _) => result.map(issued).map_err(rebuff),
-        }
+        completion.await.map(issued).map_err(rebuff)
+    }
+
+    async fn check(&self, store: &Store, host: &str) -> String {
+        let thumbprint = account(store).map_or("", |account| &account.thumbprint);
+        self_check(host, HTTP_PORT, thumbprint).await
     }
 
     async fn window(&self, store: &Store, pair: &KeyPair) -> Result<Option<Window>, Rebuff> {

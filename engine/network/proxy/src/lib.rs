@@ -37,4 +37,5 @@ mod tls;
 pub use client::{Options, Proxy};
 pub use process::main;
 pub use request::check::check_request;
+pub use server::proxy_protocol::check_proxy_header;
 pub use table::{Backend, Keys, Place, Ports, Service, Table, Wanted};

@@ -28,10 +28,13 @@ pub const BUFFER_BYTES: usize = 64 * KIB;
 pub const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// Data that a client may send ahead on all streams of a connection.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
+/// A header of the PROXY protocol with its extensions. A larger one closes the connection.
+pub const PROXY_HEADER_BYTES: usize = 4 * KIB;
 /// Connections that wait in the kernel, for example while a crashed proxy is replaced.
 pub const BACKLOG: i32 = 4096;
 
-/// Time for the TLS handshake, or for the first bytes of a connection without TLS.
+/// Time for the TLS handshake, or for the first bytes of a connection without TLS. A balancer has
+/// the same time before that, for its header of the PROXY protocol.
 pub const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Time for the whole head of a connection's first request.
 pub const FIRST_REQUEST: Duration = Duration::from_secs(30);

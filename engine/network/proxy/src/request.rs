@@ -76,7 +76,7 @@ fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Rou
     let arrived = Instant::now();
     connection.activity.note_request(arrived);
     let routing = connection.server.routing.load();
-    let origin = connection.origin(&routing.settings);
+    let origin = connection.origin(&routing.settings, request.headers());
     let (mut head, body) = request.into_parts();
     let mut line = (routing.settings.has_access_log).then(|| Line::new(&head, origin, arrived));
     let is_from_http2 = head.version == Version::HTTP_2;

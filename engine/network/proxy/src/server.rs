@@ -3,7 +3,9 @@
 pub(crate) mod activity;
 pub(crate) mod connection;
 pub(crate) mod listener;
+pub(crate) mod proxy_protocol;
 mod quota;
+mod visitor;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,13 +13,13 @@ use std::sync::atomic::AtomicU16;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
+use rustls::ServerConfig;
 use shoal_proto::requests::NodeCounts;
 use shoal_proto::route::{HTTPS_PORT, ProxyRecord};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use self::quota::Quota;
@@ -26,7 +28,7 @@ use crate::limits;
 use crate::readiness::Readiness;
 use crate::routing::{Meters, Routing};
 use crate::table::{Keys, Table};
-use crate::tls::Certificates;
+use crate::tls::{self, Certificates};
 
 /// A connection with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -42,7 +44,9 @@ pub(crate) struct Server {
     pub(crate) access_log: ArcSwapOption<AccessLog>,
     /// Cancelled when the process has lost its routes, so that idle connections are of no use.
     pub(crate) stopped: CancellationToken,
-    acceptor: TlsAcceptor,
+    tls: Arc<ServerConfig>,
+    /// For handshakes that no certificate of the cluster fits.
+    provisional_tls: Arc<ServerConfig>,
     https_port: AtomicU16,
     workers: Vec<Handle>,
     connections: Arc<Quota>,
@@ -65,7 +69,8 @@ impl Server {
         Ok(Arc::new(Self {
             routing: ArcSwap::default(),
             new_table: Notify::new(),
-            acceptor: certificates.acceptor()?,
+            tls: certificates.config()?,
+            provisional_tls: tls::provisional_config()?,
             certificates,
             readiness: Readiness::default(),
             access_log: ArcSwapOption::empty(),

@@ -1,6 +1,7 @@
 //! Tests of a proxy in the test's own process, over loopback.
 
 mod attempts;
+mod balancers;
 mod bounds;
 mod decisions;
 mod hop;

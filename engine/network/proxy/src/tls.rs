@@ -4,16 +4,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use shoal_proto::certificate::KeyPair;
 use shoal_proto::route::CertificateRecord;
-use tokio_rustls::TlsAcceptor;
 
 use crate::request::matching::Hosts;
+
+/// No host can have this name (RFC 6761).
+const PROVISIONAL_NAME: &str = "provisional.invalid";
 
 /// The messages quote nothing, because the text can contain a private key.
 #[derive(Debug, thiserror::Error)]
@@ -92,15 +95,36 @@ impl Certificates {
             .collect()
     }
 
-    pub(crate) fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, rustls::Error> {
-        let mut config = rustls::ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::<Self>::clone(self));
-        config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
-        config.ticketer = aws_lc_rs::Ticketer::new()?;
-        Ok(Arc::new(config).into())
+    /// `name` is in lower case.
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        let hosts = self.0.load();
+        let parsed = hosts.find(name.strip_suffix('.').unwrap_or(name))?;
+        Some(Arc::clone(&parsed.key))
     }
+
+    pub(crate) fn config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
+        config(Arc::<Self>::clone(self))
+    }
+}
+
+/// Returns the settings with a self-signed certificate for no host, whose key never leaves the
+/// process. Their tickets have a key of their own, so they resume no session with a real certificate.
+pub(crate) fn provisional_config() -> Result<Arc<ServerConfig>, rustls::Error> {
+    let made = rcgen::generate_simple_self_signed([PROVISIONAL_NAME.to_owned()]);
+    let made = made.map_err(|error| rustls::Error::General(error.to_string()))?;
+    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let key = CertifiedKey::from_der(vec![made.cert.der().clone()], key.into(), &provider())?;
+    config(Arc::new(SingleCertAndKey::from(key)))
+}
+
+fn config(resolver: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_cert_resolver(resolver);
+    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
+    config.ticketer = aws_lc_rs::Ticketer::new()?;
+    Ok(Arc::new(config))
 }
 
 impl Parsed {
@@ -115,9 +139,6 @@ impl Parsed {
 impl ResolvesServerCert for Certificates {
     /// Without a certificate the handshake fails, which tells a scanner no name of another host.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello.server_name()?;
-        let hosts = self.0.load();
-        let parsed = hosts.find(name.strip_suffix('.').unwrap_or(name))?;
-        Some(Arc::clone(&parsed.key))
+        self.find(hello.server_name()?)
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn update(
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
+    validate::check_route_nodes(&spec.routing.nodes, store)?;
     specs::check_cluster(spec, store)?;
     crate::cluster::privileges::check_cluster(spec, store)?;
     crate::network::encryption::check_cluster(spec.encryption, store)?;

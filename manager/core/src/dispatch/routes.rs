@@ -44,6 +44,7 @@ fn proxy(store: &Store, node: NodeId) -> Option<Arc<ProxyRecord>> {
         hop: cluster.route_keys.hop.clone(),
         acme_thumbprint: account.map(|account| account.thumbprint.clone()),
         trusted_proxies: spec.trusted_proxies.clone(),
+        proxy_protocol: spec.proxy_protocol.clone(),
         has_access_log: spec.has_access_log,
     }))
 }

@@ -18,5 +18,5 @@ mod wait;
 pub(crate) use self::due::is_obsolete;
 pub use self::due::{Job, due};
 pub use self::status::{Period, State, Status, Statuses, of_spec, statuses, warnings};
-pub use self::wait::account;
 pub(crate) use self::wait::retry;
+pub use self::wait::{account, awaits_check};

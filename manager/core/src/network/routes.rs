@@ -8,12 +8,16 @@ use std::sync::Arc;
 use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Secret, Service};
-use shoal_proto::route::{OwnCertificate, is_local};
-use shoal_proto::spec::{SecretReference, ServiceSpec};
+use shoal_proto::route::{HTTP_PORT, HTTPS_PORT, OwnCertificate, is_local};
+use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
 use shoal_proto::text::mend_pem;
 
 use crate::store::Store;
 use crate::store::constraint;
+
+/// The ports that the serving nodes open.
+pub(crate) const WEB_PORTS: [(Protocol, u16); 2] =
+    [(Protocol::Tcp, HTTP_PORT), (Protocol::Tcp, HTTPS_PORT)];
 
 /// The origin of a host's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -183,6 +183,10 @@ impl Dirty {
 
         // The service may have released addresses or ports that others are waiting for.
         self.capacity |= before.is_some_and(|before| before.endpoint != after.endpoint);
+        // The last route releases the ports 80 and 443.
+        let is_routed =
+            |service: &Service| !service.pending_delete && !service.spec.routes.is_empty();
+        self.capacity |= before.is_some_and(is_routed) && !is_routed(after);
     }
 
     /// A spec decides whether the volumes of its service have to move, and whether their tasks wait for that.

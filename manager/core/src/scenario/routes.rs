@@ -10,14 +10,16 @@ use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::LEVEL;
 use shoal_proto::object::Cluster;
 use shoal_proto::route::{RouteRecord, RoutingSpec, parse_routes};
-use shoal_proto::spec::{Availability, SecretReference, SecretSpec, ServiceMode, ServiceSpec};
+use shoal_proto::spec::{
+    Availability, PublishMode, SecretReference, SecretSpec, ServiceMode, ServiceSpec,
+};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::dispatch::{Hub, full};
 use crate::network::routes::presented;
 use crate::services::validate;
 use crate::store::change::Change;
-use crate::testing::{World, image, port, replicated, with_task};
+use crate::testing::{World, global, image, port, replicated, with_task};
 
 fn routed(name: &str, routes: &str) -> ServiceSpec {
     let mut spec = replicated(name, 2);
@@ -189,6 +191,69 @@ fn routes_and_published_web_ports_exclude_each_other() {
         spec.routes.clear();
         spec.endpoint.ports = vec![port(80, 80)];
     });
+}
+
+fn other_proxy(constraint: &str) -> ServiceSpec {
+    let mut spec = with_task(global("proxy"), |task| {
+        task.placement.constraints = vec![constraint.into()];
+    });
+    spec.endpoint.ports = vec![port(80, 80), port(443, 443)];
+    for port in &mut spec.endpoint.ports {
+        port.mode = PublishMode::Host;
+    }
+    spec
+}
+
+fn with_edge(mut world: World) -> World {
+    world.label(1, "edge", "yes");
+    set_routing(&mut world, |spec| {
+        spec.nodes = vec!["node.labels.edge==yes".into()]
+    });
+    world
+}
+
+#[test]
+fn another_proxy_has_the_web_ports_on_the_nodes_that_serve_no_routes() {
+    let mut world = with_edge(cluster(3));
+    let proxy = world.create(other_proxy("node.labels.edge!=yes"));
+    world.create(routed("web", "a.test:80"));
+    world.run();
+    assert_eq!(world.on_nodes(proxy), [(2, 1), (3, 1)].into());
+
+    world.label(2, "edge", "yes");
+    world.run();
+    assert_eq!(world.on_nodes(proxy), [(3, 1)].into());
+
+    let refused = validate::check_route_nodes(&[], &world.store).unwrap_err();
+    assert!(refused.message.contains("all nodes serve routes"));
+    let refused = validate::check_route_nodes(&["node.hostname==n3".into()], &world.store);
+    assert!(refused.unwrap_err().message.contains("node n3 would"));
+}
+
+#[test]
+fn no_node_gets_both_the_routes_and_another_proxy() {
+    let mut world = with_edge(cluster(2));
+    let proxy = world.create(other_proxy("node.hostname==n1"));
+    assert!(refusal(&world, &routed("web", "a.test:80")).contains("node n1 would have both"));
+
+    world.update(proxy, |spec| *spec = other_proxy("node.labels.old==yes"));
+    let web = world.create(routed("web", "a.test:80"));
+    let mut second = other_proxy("node.hostname==n1");
+    second.name = "second".into();
+    assert!(refusal(&world, &second).contains("node n1 would have both"));
+
+    // A later label blocks no update, and the task waits for the ports.
+    world.label(1, "old", "yes");
+    world.update(proxy, |spec| image(spec, "proxy:2"));
+    world.run();
+    assert!(world.running(proxy).is_empty());
+    world.update(web, |spec| spec.routes.clear());
+    world.run();
+    assert_eq!(world.running(proxy).len(), 1);
+
+    let mut world = with_edge(World::with_level(2, 4));
+    world.create(other_proxy("node.labels.edge!=yes"));
+    assert!(refusal(&world, &routed("web", "a.test:80")).contains("need level 5"));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::old::Release;
+use crate::network::routes::{WEB_PORTS, serves};
 use crate::slot::crashes::crash_streak;
 use crate::store::constraint::{self, Constraint};
 use crate::store::{NodeUsage, Store};
@@ -70,6 +71,7 @@ pub(super) struct Candidate {
     /// Generic resources and host ports used by tasks placed in this pass.
     taken_generic: BTreeMap<String, i64>,
     taken_ports: Vec<(Protocol, u16)>,
+    serves_routes: bool,
     active: u32,
     /// Number of tasks of the group's service on this node.
     of_service: u32,
@@ -103,10 +105,16 @@ impl Candidate {
 
     pub(super) fn has_port(&self, port: (Protocol, u16)) -> bool {
         self.taken_ports.contains(&port)
+            || self.routes_have(port)
             || self
                 .usage
                 .as_ref()
                 .is_some_and(|usage| usage.host_ports.binary_search(&port).is_ok())
+    }
+
+    /// Returns whether the node's proxy has a port, or takes it as soon as a task releases it.
+    fn routes_have(&self, port: (Protocol, u16)) -> bool {
+        self.serves_routes && WEB_PORTS.contains(&port)
     }
 
     /// Returns whether the group's spec has trouble on this node.
@@ -160,8 +168,8 @@ impl Candidate {
     fn has_room_after(&self, needs: &Needs, freed: &Needs, tasks: u32) -> bool {
         let of_service = u64::from(self.of_service.saturating_sub(tasks));
         let free = |kind: &str| self.generic(kind) + freed.generic.get(kind).unwrap_or(&0);
-        let is_taken =
-            |port: &(Protocol, u16)| self.has_port(*port) && !freed.host_ports.contains(port);
+        let is_freed = |port| freed.host_ports.contains(&port) && !self.routes_have(port);
+        let is_taken = |port: &(Protocol, u16)| self.has_port(*port) && !is_freed(*port);
         (needs.nano_cpus == 0 || self.nano_cpus + freed.nano_cpus >= needs.nano_cpus)
             && (needs.memory_bytes == 0
                 || self.memory_bytes + freed.memory_bytes >= needs.memory_bytes)
@@ -395,6 +403,7 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
         memory_bytes,
         taken_generic: BTreeMap::new(),
         taken_ports: Vec::new(),
+        serves_routes: store.has_routes() && serves(store, node),
         active: usage.as_ref().map_or(0, |usage| usage.active),
         usage,
         of_service: 0,

@@ -11,6 +11,7 @@ mod requests;
 mod routes;
 mod service;
 mod subnets;
+mod web_ports;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crate::store::Store;
 
 pub use network::{added_subnet, awaits_removal, network, network_removal};
 pub use service::{service, service_update, service_warnings};
+pub(crate) use web_ports::check_route_nodes;
 
 /// Largest spec in bytes, as in Swarm: it has to fit into a log entry.
 pub const LARGEST_SPEC: usize = 3 << 19;

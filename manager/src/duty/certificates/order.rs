@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use shoal_manager_core::network::certificates::{account, record};
+use shoal_manager_core::network::certificates::record::{self, Cause};
+use shoal_manager_core::network::certificates::{account, awaits_check};
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{Account, AcmeSpec, Certificate, Issued, RouteKeys, Setback};
 use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
 use shoal_proto::time::Timestamp;
 
 use crate::duty::{Rebuff, Work};
@@ -39,7 +41,7 @@ impl Work {
         match self.outside.authority().register(&self.store).await {
             Ok(account) => self.replace_account(account).await,
             Err(mut rebuff) => {
-                rebuff.ends_order = true;
+                record.order = None;
                 rebuff.ends_account = true;
                 self.fail(record, rebuff).await
             }
@@ -108,17 +110,23 @@ impl Work {
             tracing::warn!(host = record.host, %error, "cannot get a certificate; trying again");
         }
 
+        let authority = self.outside.authority();
+        let hint = match rebuff.is_of_validation {
+            true => authority.check(&self.store, &record.host).await,
+            false => String::new(),
+        };
+        let cause = self.cause(&rebuff);
         let now = self.manager.now();
         let failure = Setback {
             retry_at: now.after(rebuff.retry_after.unwrap_or_default()),
             directory: self.settings().directory().to_owned(),
             message: rebuff.message,
-            hint: rebuff.hint,
+            hint,
             is_of_account: rebuff.ends_account,
             ..Setback::default()
         };
-        record::fail(&mut record, failure, now);
-        if rebuff.ends_order {
+        let is_passing = record::fail(&mut record, failure, cause, now);
+        if rebuff.ends_order && !is_passing {
             record.order = None;
         }
 
@@ -128,6 +136,41 @@ impl Work {
             Some(_) if rebuff.ends_account => self.replace_account(Account::default()).await,
             _ => Ok(()),
         }
+    }
+
+    fn cause(&self, rebuff: &Rebuff) -> Cause {
+        // A lower level cannot store the number of passing errors, so the short waits would never grow.
+        if !self.store.allows(Feature::Edge) {
+            Cause::Lasting
+        } else if !rebuff.ends_order {
+            Cause::Passing
+        } else if rebuff.is_of_validation || rebuff.ends_account {
+            Cause::Lasting
+        } else {
+            Cause::Refusal
+        }
+    }
+
+    /// Ends the wait of a host whose addresses now lead to the cluster.
+    pub(super) async fn check(&self, host: &str) -> Result<(), Failure> {
+        let before = self.manager.local();
+        if !awaits_check(&before, host, self.manager.now()) {
+            return Ok(());
+        }
+        let troubles = self.outside.authority().check(&before, host).await;
+
+        // The wait may have ended meanwhile, and a write would then disturb the next order.
+        let store = self.manager.local();
+        let now = self.manager.now();
+        let is_news = troubles.is_empty() && awaits_check(&store, host, now);
+        let Some(stored) = store.certificate(host).filter(|_| is_news) else {
+            return Ok(());
+        };
+
+        let mut record = Certificate::clone(stored);
+        record::pass_check(&mut record, now);
+        tracing::info!(host, "the host now leads to the cluster; ordering again");
+        self.store_record(&mut record).await
     }
 
     pub(super) async fn ask(&self, mut record: Certificate) -> Result<(), Failure> {

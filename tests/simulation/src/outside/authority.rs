@@ -86,6 +86,11 @@ impl Authority for SimulatedOutside {
         Ok(issued(host, self.ask().await?, LIFETIME))
     }
 
+    async fn check(&self, _: &Store, _: &str) -> String {
+        self.travel().await;
+        String::new()
+    }
+
     async fn window(&self, store: &Store, pair: &KeyPair) -> Result<Option<Window>, Rebuff> {
         self.ask().await?;
         let mut all = store.certificates().filter_map(|one| one.issued.as_ref());

@@ -42,6 +42,7 @@ pub fn check_request(text: &str, has_tls: bool) -> Option<u16> {
     };
     let origin = Origin {
         address: CLIENT.parse().ok()?,
+        visitor: CLIENT.parse().ok()?,
         has_tls,
         is_trusted: false,
         https_port: 443,
@@ -170,11 +171,11 @@ fn check_rewritten(got: &Parts, sent: &Parts, route: &Route) {
     for (name, value) in &sent.headers {
         let value = value.to_str().ok();
         match name.as_str().replace('_', "-").as_str() {
-            "x-forwarded-for" => assert_eq!(value, Some(CLIENT)),
+            "x-forwarded-for" | "x-real-ip" => assert_eq!(value, Some(CLIENT)),
             "x-forwarded-host" => assert_eq!(value, authority(got)),
             "x-forwarded-prefix" => assert_eq!(value, Some(&route.path[..stripped])),
             "x-forwarded-proto" => assert!(matches!(value, Some("http" | "https"))),
-            "forwarded" | "x-real-ip" => panic!("the task gets the client's {name}"),
+            "forwarded" => panic!("the task gets the client's {name}"),
             other => assert!(!other.starts_with("x-forwarded-")),
         }
     }

@@ -19,6 +19,8 @@ const MAX_TOKEN_BYTES: usize = 256;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Origin {
     pub(crate) address: IpAddr,
+    /// Equals `address`, unless trusted proxies have named their client.
+    pub(crate) visitor: IpAddr,
     pub(crate) has_tls: bool,
     /// Whether the client is a trusted proxy.
     pub(crate) is_trusted: bool,

@@ -14,6 +14,7 @@ pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarde
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Rewrites a request that `decide` has given to `route`. `client` is the text of the origin's
 /// address. Afterwards the request's version tells the protocol for the task.
@@ -187,6 +188,11 @@ fn add_forwarded(
         .entry(FORWARDED_HOST)
         .or_insert_with(|| host.clone());
     join(headers, FORWARDED_FOR, b", ", Some(client.clone()))?;
+    let visitor = match origin.visitor == origin.address {
+        true => client.clone(),
+        false => HeaderValue::try_from(origin.visitor.to_string())?,
+    };
+    headers.insert(REAL_IP, visitor);
     if route.strips_prefix && !route.path.is_empty() {
         let prefix = HeaderValue::from_str(&route.path)?;
         join(headers, FORWARDED_PREFIX, b"", Some(prefix))?;

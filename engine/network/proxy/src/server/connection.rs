@@ -4,24 +4,33 @@ use std::io::{self, Cursor};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::ServerConfig;
+use rustls::server::Acceptor;
 use shoal_proto::route::ProxyRecord;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::quota::{Exceeded, Permit};
+use super::visitor::visitor;
 use super::{Server, Stream, is_trusted};
 use crate::limits;
 use crate::request::decision::{Origin, Reply};
 use crate::request::handle;
+
+const NO_CERTIFICATE: Reply = Reply::Text(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the host has no certificate yet\n",
+);
 
 type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -30,11 +39,14 @@ pub(crate) struct Connection {
     /// The index of the thread that serves the connection.
     pub(crate) worker: usize,
     pub(crate) activity: Activity,
-    /// Cancelled when the process no longer has the listener from which the connection came.
+    /// Cancelled when the client has to connect again, as when the process has lost the listener.
     pub(crate) closing: CancellationToken,
     pub(crate) address_text: HeaderValue,
+    /// The peer, or the address that a TCP balancer has named.
     pub(super) address: IpAddr,
     pub(super) has_tls: bool,
+    /// Whether a client that is no trusted proxy has got the provisional certificate.
+    pub(super) is_only_for_challenges: AtomicBool,
     pub(super) _permit: Permit,
 }
 
@@ -51,16 +63,27 @@ impl Drop for OpenRequest {
 }
 
 impl Connection {
-    pub(crate) fn origin(&self, settings: &ProxyRecord) -> Origin {
+    pub(crate) fn origin(&self, settings: &ProxyRecord, headers: &HeaderMap) -> Origin {
+        let is_trusted = is_trusted(settings, self.address);
         Origin {
             address: self.address,
+            visitor: match is_trusted {
+                true => visitor(self.address, headers, settings),
+                false => self.address,
+            },
             has_tls: self.has_tls,
-            is_trusted: is_trusted(settings, self.address),
+            is_trusted,
             https_port: self.server.https_port.load(Relaxed),
         }
     }
 
     pub(crate) fn open_request(self: &Arc<Self>, origin: Origin) -> Result<OpenRequest, Reply> {
+        if self.is_only_for_challenges.load(Relaxed) {
+            // The next connection may get the real certificate.
+            self.closing.cancel();
+            return Err(NO_CERTIFICATE);
+        }
+
         let client = (!origin.is_trusted).then_some(self.address);
         let permit = self.server.requests.take(client).map_err(|exceeded| {
             let status = match exceeded {
@@ -90,7 +113,9 @@ impl Connection {
     /// Returns the stream of HTTP, and whether the client speaks HTTP/2.
     async fn negotiate(&self, mut stream: TcpStream) -> io::Result<(Box<dyn Stream>, bool)> {
         if self.has_tls {
-            let stream = self.server.acceptor.accept(stream).await?;
+            let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let config = self.choose_tls(start.client_hello().server_name());
+            let stream = start.into_stream(config).await?;
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
             return Ok((Box::new(stream), is_http2));
         }
@@ -101,6 +126,27 @@ impl Connection {
         let (reader, writer) = stream.into_split();
         let stream = tokio::io::join(Cursor::new(start).chain(reader), writer);
         Ok((Box::new(stream), start == *b"PRI "))
+    }
+
+    /// Returns the provisional certificate's settings if the cluster has none for the name, and the
+    /// client is a trusted proxy or could be a CDN that passes the authority's challenge on.
+    fn choose_tls(&self, name: Option<&str>) -> Arc<ServerConfig> {
+        let server = &self.server;
+        if name.is_some_and(|name| server.certificates.find(name).is_some()) {
+            return Arc::clone(&server.tls);
+        }
+
+        let routing = server.routing.load();
+        if is_trusted(&routing.settings, self.address) {
+            return Arc::clone(&server.provisional_tls);
+        }
+
+        let site = name.and_then(|name| routing.sites.find(name.trim_end_matches('.')));
+        if routing.settings.acme_thumbprint.is_some() && site.is_some_and(|site| site.uses_acme) {
+            self.is_only_for_challenges.store(true, Relaxed);
+            return Arc::clone(&server.provisional_tls);
+        }
+        Arc::clone(&server.tls)
     }
 
     fn serve_http1(self: &Arc<Self>, stream: Box<dyn Stream>) -> Serving {

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::Activity;
 use super::connection::Connection;
 use super::quota::Permit;
-use super::{Server, is_trusted};
+use super::{Server, is_trusted, proxy_protocol};
 use crate::limits;
 use crate::protocol::Role;
 use crate::target::{ConnectError, probe};
@@ -98,32 +98,55 @@ fn admit_client(
     server: &Arc<Server>,
     worker: usize,
     stream: std::net::TcpStream,
-    address: IpAddr,
+    peer: IpAddr,
     role: Role,
     closing: &CancellationToken,
 ) -> Option<()> {
-    let is_trusted = is_trusted(&server.routing.load().settings, address);
-    let connection = Arc::new(Connection {
-        _permit: server
-            .connections
-            .take((!is_trusted).then_some(address))
-            .ok()?,
-        server: Arc::clone(server),
-        worker,
-        activity: Activity::new(Instant::now()),
-        // Each connection polls its token often, so a shared one would be a contended lock.
-        closing: closing.child_token(),
-        address_text: HeaderValue::try_from(address.to_string()).ok()?,
-        address,
-        has_tls: role == Role::Https,
-    });
+    let routing = server.routing.load();
+    let mut balancers = routing.settings.proxy_protocol.iter();
+    let is_balancer = balancers.any(|network| network.contains(&peer));
+    let mut permit = match is_balancer {
+        true => server.connections.take(None).ok()?,
+        false => permit_of(server, peer)?,
+    };
 
-    server.workers[worker].spawn(async move {
-        if let Ok(stream) = TcpStream::from_std(stream) {
-            connection.serve(stream).await;
+    let runtime = &server.workers[worker];
+    let server = Arc::clone(server);
+    // Each connection polls its token often, so a shared one would be a contended lock.
+    let closing = closing.child_token();
+    runtime.spawn(async move {
+        let mut stream = TcpStream::from_std(stream).ok()?;
+        let mut address = peer;
+        if is_balancer {
+            let header = timeout(limits::HANDSHAKE, proxy_protocol::read(&mut stream));
+            address = Box::pin(header).await.ok()?.ok()?.unwrap_or(peer);
+            permit = permit_of(&server, address)?;
         }
+
+        let connection = Arc::new(Connection {
+            server,
+            worker,
+            activity: Activity::new(Instant::now()),
+            closing,
+            address_text: HeaderValue::try_from(address.to_string()).ok()?,
+            address,
+            has_tls: role == Role::Https,
+            is_only_for_challenges: AtomicBool::new(false),
+            _permit: permit,
+        });
+        connection.serve(stream).await;
+        Some(())
     });
     Some(())
+}
+
+/// Returns `None` if a further connection of this client would exceed a limit.
+fn permit_of(server: &Server, client: IpAddr) -> Option<Permit> {
+    let is_trusted = is_trusted(&server.routing.load().settings, client);
+    server
+        .connections
+        .take((!is_trusted).then_some(client))
+        .ok()
 }
 
 /// Returns `None` if the connection was closed, because it exceeds a limit.

@@ -17,6 +17,12 @@ const ROUTES: &str = "shop.example.com:1,redirect-from=www.example.com \
 fn origin(has_tls: bool, is_trusted: bool) -> Origin {
     Origin {
         address: [192, 0, 2, 1].into(),
+        visitor: if is_trusted {
+            [10, 0, 0, 2]
+        } else {
+            [192, 0, 2, 1]
+        }
+        .into(),
         has_tls,
         is_trusted,
         https_port: 443,
@@ -160,13 +166,13 @@ fn only_trusted_proxies_are_believed() {
     assert_eq!(
         rewritten(request, false),
         "/?q|host: a.test:80|x-forwarded-for: 192.0.2.1|x-forwarded-host: a.test:80|\
-         x-forwarded-prefix: /api|x-forwarded-proto: http"
+         x-forwarded-prefix: /api|x-forwarded-proto: http|x-real-ip: 192.0.2.1"
     );
     assert_eq!(
         rewritten(request, true),
         "/?q|forwarded: for=x|host: a.test:80|x-forwarded-for: 10.0.0.1, 10.0.0.2, 192.0.2.1|\
          x-forwarded-host: a.test:80|x-forwarded-prefix: /outer/api|x-forwarded-proto: https|\
-         x-real-ip: 10.0.0.1"
+         x-real-ip: 10.0.0.2"
     );
 }
 

@@ -30,6 +30,8 @@ pub enum Job {
     Continue(String),
     /// Asks the authority when to renew.
     Ask(String),
+    /// Waits for a minute, and repeats the cluster's own request for a challenge.
+    Check(String),
 }
 
 impl Job {
@@ -41,20 +43,22 @@ impl Job {
             | Self::Register(host)
             | Self::Order(host)
             | Self::Continue(host)
-            | Self::Ask(host) => Some(host),
+            | Self::Ask(host)
+            | Self::Check(host) => Some(host),
         }
     }
 
     pub const fn talks_to_authority(&self) -> bool {
         !matches!(
             self,
-            Self::MakeHopKey | Self::MakeLocalCa | Self::Sign(_) | Self::Remove(_)
+            Self::MakeHopKey | Self::MakeLocalCa | Self::Sign(_) | Self::Remove(_) | Self::Check(_)
         )
     }
 
     /// Returns whether a running job may go on. Without its route, for example, a host would fail its validation.
     pub fn is_wanted(&self, store: &Store) -> bool {
         match self {
+            Self::Check(host) => issuer(store, host) == Some(Issuer::Acme),
             _ if !self.talks_to_authority() => true,
             _ if Hold::of(store).is_some() => false,
             Self::Order(host) | Self::Continue(host) => issuer(store, host) == Some(Issuer::Acme),
@@ -72,7 +76,12 @@ impl Job {
             Self::UpdateContact => Some(Claim::Contact),
             _ => None,
         };
-        shared.into_iter().chain(self.host().map(Claim::Host))
+        let of_host = match self {
+            // An order must not wait for the end of the minute.
+            Self::Check(host) => Some(Claim::Check(host)),
+            _ => self.host().map(Claim::Host),
+        };
+        shared.into_iter().chain(of_host)
     }
 }
 
@@ -83,6 +92,7 @@ enum Claim<'a> {
     Account,
     Contact,
     Host(&'a str),
+    Check(&'a str),
 }
 
 /// Returns the jobs to begin beside the running ones, the most urgent first. Each call reads all hosts, so it returns
@@ -180,6 +190,8 @@ fn remote_jobs(store: &Store, now: Timestamp) -> Vec<Job> {
         return Vec::from_iter(host.and_then(|host| registration(store, host, now)));
     };
 
+    let mut checked = needy.clone();
+    checked.retain(|host| wait::awaits_check(store, host, now));
     needy.retain(|host| wait::next_attempt_at(store, host) <= now);
     needy.sort_by_cached_key(|host| urgency(store, host));
     let mut jobs = Vec::new();
@@ -199,6 +211,7 @@ fn remote_jobs(store: &Store, now: Timestamp) -> Vec<Job> {
             jobs.push(Job::Ask(host.to_owned()));
         }
     }
+    jobs.extend(checked.into_iter().map(|host| Job::Check(host.to_owned())));
     jobs
 }
 

@@ -10,8 +10,23 @@ use siphasher::sip::SipHasher;
 use super::limits::{PERIOD, WEEK, YOUNGEST_RENEWAL};
 
 const FIRST_WAIT: Duration = Duration::from_mins(15);
+const FIRST_PASSING_WAIT: Duration = Duration::from_secs(2);
+/// Number of further requests for an open order after the authority has refused one.
+const REPEATS_OF_REFUSAL: u32 = 4;
 const LONGEST_WAIT: Duration = Duration::from_hours(24);
 const SHORTEST_PAUSE: Duration = Duration::from_hours(1);
+
+/// The kind of a failure, which decides the wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The authority is busy, broken or out of reach.
+    Passing,
+    /// The authority has refused a request. For an open order, that counts as passing at first: the replicas of its
+    /// database can lag, and the order may have a certificate already.
+    Refusal,
+    /// A repetition would fail too, as after a failed validation.
+    Lasting,
+}
 
 /// Counts an order. The caller stores the record before it sends the order.
 pub fn count_order(record: &mut Certificate, directory: &str, now: Timestamp) {
@@ -42,25 +57,54 @@ pub fn succeed(record: &mut Certificate, mut issued: Issued, now: Timestamp) {
     record.failure = None;
 }
 
-/// Notes a failure, and decides its `count`, `since` and `retry_at`. The given `retry_at` is the authority's wish.
-pub fn fail(record: &mut Certificate, mut failure: Setback, now: Timestamp) {
+/// Notes a failure, and decides its counts, `since` and `retry_at`. The given `retry_at` is the authority's wish.
+/// Returns whether the failure counts as passing, so that an open order must stay.
+pub fn fail(record: &mut Certificate, mut failure: Setback, cause: Cause, now: Timestamp) -> bool {
     let before = record.failure.take().filter(|before| {
         (&before.directory, before.is_of_account) == (&failure.directory, failure.is_of_account)
     });
-    failure.count = before.as_ref().map_or(1, |one| one.count.saturating_add(1));
-    failure.since = before.map_or(now, |before| before.since);
+    failure.since = before.as_ref().map_or(now, |before| before.since);
+    let before = before.unwrap_or_default();
 
-    let wait = FIRST_WAIT.saturating_mul(2_u32.saturating_pow(failure.count - 1));
+    let is_passing = match cause {
+        Cause::Passing => true,
+        Cause::Refusal => record.order.is_some() && before.passing_count < REPEATS_OF_REFUSAL,
+        Cause::Lasting => false,
+    };
+    let wait = if is_passing {
+        failure.count = before.count;
+        failure.passing_count = before.passing_count.saturating_add(1);
+        doubled(FIRST_PASSING_WAIT, before.passing_count)
+    } else {
+        failure.count = before.count.saturating_add(1);
+        doubled(FIRST_WAIT, before.count)
+    };
     let wished = failure.retry_at.since(now).min(WEEK);
-    failure.retry_at = now.after(wait.min(LONGEST_WAIT).max(wished));
+    failure.retry_at = now.after(wait.max(wished));
 
-    // The authority counts a failed validation when it happens, which may be long after the order.
-    if let Some(last) = record.tally.orders.last_mut()
-        && !failure.is_of_account
-    {
-        *last = now;
+    match record.tally.orders.last_mut() {
+        _ if failure.is_of_account => {}
+        // No order was opened, so no validation can fail.
+        Some(_) if is_passing && record.order.is_none() => drop(record.tally.orders.pop()),
+        // The authority counts a failed validation when it happens, which may be long after the order.
+        Some(last) => *last = now,
+        None => {}
     }
     record.failure = Some(failure);
+    is_passing
+}
+
+fn doubled(first: Duration, times: u32) -> Duration {
+    let wait = first.saturating_mul(2_u32.saturating_pow(times));
+    wait.min(LONGEST_WAIT)
+}
+
+/// Ends the wait after a failed validation, because the cluster's own check no longer fails. The limits still hold.
+pub fn pass_check(record: &mut Certificate, now: Timestamp) {
+    if let Some(failure) = &mut record.failure {
+        failure.hint.clear();
+        failure.retry_at = now;
+    }
 }
 
 /// Moves the renewal into the authority's window (RFC 9773).

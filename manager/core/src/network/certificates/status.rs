@@ -249,12 +249,19 @@ fn explain(failure: &Setback, host: &str, next: Timestamp, now: Timestamp) -> St
     if !failure.hint.is_empty() {
         parts.push(format!("seen from the leader, {}", failure.hint));
     }
-    parts.push(match now < next {
-        true => format!(
-            "remove the cause, and run `shoal route retry {host}` or wait until {}",
-            next.whole_seconds()
-        ),
-        false => "the next attempt is due".to_owned(),
+    let time = next.whole_seconds();
+    let advice =
+        format!("remove the cause, and run `shoal route retry {host}` or wait until {time}");
+    parts.push(if next <= now {
+        "the next attempt is due".to_owned()
+    } else if failure.passing_count > 0 {
+        format!("the next attempt follows at {time}, or after `shoal route retry {host}`")
+    } else if failure.hint.is_empty() {
+        advice
+    } else {
+        format!(
+            "{advice}; the leader looks each minute, and orders as soon as it reaches the cluster"
+        )
     });
     parts.join("; ")
 }

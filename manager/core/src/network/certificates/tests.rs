@@ -1,3 +1,4 @@
+mod causes;
 mod property;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
 use super::limits::registered_domain;
+use super::record::Cause;
 use super::*;
 use crate::report::diagnosis::{Kind, Severity};
 use crate::report::health::Condition;
@@ -172,7 +174,7 @@ impl Site {
             failure.directory = directory;
             failure.message = "no answer".to_owned();
             record.order = None;
-            record::fail(record, failure, now);
+            record::fail(record, failure, Cause::Lasting, now);
         });
         let retry_at = self.record(host).failure.unwrap().retry_at;
         retry_at.since(self.0.now).as_secs() / MINUTE

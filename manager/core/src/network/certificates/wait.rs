@@ -72,6 +72,12 @@ pub(super) fn failure<'a>(store: &'a Store, host: &str) -> Option<&'a Setback> {
     }
 }
 
+/// Returns whether a host waits after a failed validation, and the cluster's own check has failed too. A check that
+/// has always passed, or never does, tells nothing about the next validation.
+pub fn awaits_check(store: &Store, host: &str, now: Timestamp) -> bool {
+    failure(store, host).is_some_and(|one| !one.hint.is_empty() && now < one.retry_at)
+}
+
 /// Returns the time before which the host's own history forbids an attempt.
 pub(super) fn next_attempt_at(store: &Store, host: &str) -> Timestamp {
     let after_failure = failure(store, host).map_or(Timestamp::ZERO, |one| one.retry_at);

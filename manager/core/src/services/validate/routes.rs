@@ -3,13 +3,13 @@
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{ROUTE_NODES, ROUTE_SHARED_HOSTS};
 use shoal_proto::object::Service;
-use shoal_proto::route::{HTTP_PORT, HTTPS_PORT, Route, RoutingSpec, is_within};
-use shoal_proto::spec::{Protocol, ServiceSpec};
+use shoal_proto::route::{Route, RoutingSpec, is_within};
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::network::routes::secret_named;
+use crate::store::Store;
 use crate::store::constraint::Constraint;
-use crate::store::{Store, host_ports, ingress_ports};
 
 pub(super) fn routing(spec: &RoutingSpec) -> Result<(), Failure> {
     for text in &spec.nodes {
@@ -29,7 +29,7 @@ pub(super) fn check(
     store: &Store,
 ) -> Result<(), Failure> {
     let is_other = |service: &Service| own.is_none_or(|own| own.id != service.id);
-    check_ports(spec, store, is_other)?;
+    super::web_ports::check_service(spec, own, store)?;
     if spec.routes.is_empty() {
         return Ok(());
     }
@@ -72,47 +72,6 @@ pub(super) fn check(
 
 fn stack_of(spec: &ServiceSpec) -> Option<&String> {
     spec.labels.get(NAMESPACE_LABEL)
-}
-
-/// Returns the port of the routes that a spec publishes.
-fn web_port(spec: &ServiceSpec) -> Option<u16> {
-    let ports = &spec.endpoint.ports;
-    ingress_ports(ports)
-        .chain(host_ports(ports))
-        .find(|port| matches!(port, (Protocol::Tcp, HTTP_PORT | HTTPS_PORT)))
-        .map(|(_, port)| port)
-}
-
-fn check_ports(
-    spec: &ServiceSpec,
-    store: &Store,
-    is_other: impl Fn(&Service) -> bool,
-) -> Result<(), Failure> {
-    let conflict = |routed: &ServiceSpec, publisher: &ServiceSpec, port: u16| {
-        Err(Failure::conflict(format!(
-            "the routes of service {} need port {port}, which service {} publishes: publish \
-             another port, or use only one of the two ways",
-            routed.name, publisher.name
-        )))
-    };
-
-    if let Some(port) = web_port(spec) {
-        let others = store.routed_services().filter(|one| is_other(one));
-        let mut specs = others.map(|one| &one.spec).chain([spec]);
-        if let Some(routed) = specs.find(|one| !one.routes.is_empty()) {
-            return conflict(routed, spec, port);
-        }
-    }
-
-    // While routes exist, no service publishes their ports.
-    let is_first = !spec.routes.is_empty() && !store.has_routes();
-    let others = store.services().take_while(|_| is_first);
-    for other in others.filter(|one| !one.pending_delete && is_other(one)) {
-        if let Some(port) = web_port(&other.spec) {
-            return conflict(spec, &other.spec, port);
-        }
-    }
-    Ok(())
 }
 
 fn check_tasks(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {

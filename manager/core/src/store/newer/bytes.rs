@@ -12,7 +12,7 @@ use shoal_proto::backup::{
     BackupSpec, Chore, Cover, Hidden, Location, Protection, Retention, Runs, Target,
 };
 use shoal_proto::cause::Cause;
-use shoal_proto::certificate::{Account, AcmeSpec, Certificate};
+use shoal_proto::certificate::{Account, AcmeSpec, Certificate, Setback};
 use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
 use shoal_proto::extension::Extended;
@@ -68,6 +68,7 @@ fn cluster() -> Object {
         nodes: vec!["node.role==worker".into()],
         allows_clear: true,
         trusted_proxies: vec!["10.1.0.0/16".parse().unwrap()],
+        proxy_protocol: vec!["10.2.0.0/16".parse().unwrap()],
         has_access_log: true,
         shared_hosts: vec!["a.test".into()],
         acme: AcmeSpec {
@@ -316,7 +317,10 @@ fn certificate() -> Object {
     Object::from(Certificate {
         issued: Some(Default::default()),
         order: Some(Default::default()),
-        failure: Some(Default::default()),
+        failure: Some(Setback {
+            passing_count: 1,
+            ..Setback::default()
+        }),
         ..Certificate::default()
     })
 }

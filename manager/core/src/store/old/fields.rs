@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{Chore, Contents, Cover, Protection};
-use shoal_proto::certificate::RouteKeys;
+use shoal_proto::certificate::{Certificate, RouteKeys};
 use shoal_proto::extension::Extended;
 use shoal_proto::image::DigestSource;
 use shoal_proto::job::JobStatus;
@@ -75,6 +75,7 @@ impl Restrict for Object {
             Self::Network(network) => network.restrict(level),
             Self::Task(task) => task.restrict(level),
             Self::Volume(volume) => volume.restrict(level),
+            Self::Certificate(record) => record.restrict(level),
             Self::Protection(record) => record.restrict(level),
             // The other kinds have gained no field, and requests for a newer kind are refused below its level.
             _ => {}
@@ -441,6 +442,16 @@ impl Restrict for Network {
             && let Some(allocation) = &mut self.allocation
         {
             allocation.reclaimed.clear();
+        }
+    }
+}
+
+impl Restrict for Certificate {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Edge.is_in(level)
+            && let Some(failure) = &mut self.failure
+        {
+            failure.passing_count = 0;
         }
     }
 }
