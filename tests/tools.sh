@@ -106,6 +106,17 @@ need_script_tools() {
   fi
 }
 
+need_socket_io() {
+  has npm || need nodejs npm
+  SHOAL_SOCKET_IO=$(target_folder)/tools/socket.io-4.8.4
+  export SHOAL_SOCKET_IO
+  [ ! -e "$SHOAL_SOCKET_IO/complete" ] || return 0
+  say "installing socket.io"
+  mkdir -p "$SHOAL_SOCKET_IO"
+  npm install --prefix "$SHOAL_SOCKET_IO" --ignore-scripts --no-audit --no-fund --loglevel error socket.io{,-client}@4.8.4
+  touch "$SHOAL_SOCKET_IO/complete"
+}
+
 need_browser() {
   need chromium
   need_script_tools
@@ -203,6 +214,7 @@ need_live() {
   need sudo
   need_python_clients
   need_browser
+  need_socket_io
   if has micromamba; then
     need liblog4j2-java
     need_syft

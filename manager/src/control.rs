@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_kit::reason::describe;
+use shoal_manager_core::control::route_guards;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
 use shoal_manager_core::data::retention_floors;
 use shoal_manager_core::services::revision;
@@ -307,6 +308,12 @@ impl Inner {
             retire_tokens(&state.store, &mut changes);
             revision::attribute(&state.store, &mut changes, &forwarded.author, context.now);
             retention_floors::note(
+                &state.store,
+                &forwarded.request,
+                &forwarded.author,
+                &mut changes,
+            );
+            route_guards::note(
                 &state.store,
                 &forwarded.request,
                 &forwarded.author,

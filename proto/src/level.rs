@@ -124,6 +124,8 @@ pub enum Feature {
     PasswordChanges,
     /// Services store that their routed requests fail, and revisions that they have brought such failures.
     SiteFailures,
+    /// Routes can be sticky, and can be limited to subnets and users. Agents need not know this.
+    RouteOptions,
     /// The store itself keeps a service from losing its secrets and configs.
     GuardedPayloads,
     /// The store knows the repositories of backups with their damage, and the protection and losses of each volume.
@@ -188,6 +190,7 @@ impl Feature {
             | Self::Edge
             | Self::PasswordChanges
             | Self::SiteFailures
+            | Self::RouteOptions
             | Self::GuardedPayloads
             | Self::SoundBackups
             | Self::Alone

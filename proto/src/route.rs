@@ -1,5 +1,6 @@
 //! HTTP routes: the settings of services and of the cluster, and the records that nodes get.
 
+mod guard;
 mod parse;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,8 @@ use std::fmt;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub use self::parse::{parse_host, parse_routes};
+pub use self::guard::{CLOSED_PATH, Gate, Guard, Users, parse_users};
+pub use self::parse::{parse_host, parse_routes, parse_subnet};
 use crate::certificate::{AcmeSpec, KeyPair};
 use crate::id::{ServiceId, TaskId};
 
@@ -36,6 +38,15 @@ pub struct Route {
     /// Hosts whose requests are redirected to `host`.
     pub redirected: Vec<String>,
     pub certificate: Option<OwnCertificate>,
+    /// Whether a cookie keeps a browser with one task.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_sticky: bool,
+    /// The subnets whose visitors may use the route. Empty for all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed: Vec<IpNet>,
+    /// The service's secret with the users and their passwords; `None` if the route needs no login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
 }
 
 /// Two secrets of the service, or the same one twice. Each is named by its target or by its own name.
@@ -52,6 +63,11 @@ impl Route {
         std::iter::once(&self.host)
             .chain(&self.redirected)
             .map(String::as_str)
+    }
+
+    /// Returns whether the route has `allow` or `password`.
+    pub fn is_guarded(&self) -> bool {
+        !self.allowed.is_empty() || self.password.is_some()
     }
 
     /// Returns whether both routes take the same requests.
@@ -78,6 +94,12 @@ pub fn is_local(host: &str) -> bool {
 pub fn is_within(host: &str, pattern: &str) -> bool {
     let suffix = pattern.strip_prefix('*');
     host == pattern || suffix.is_some_and(|suffix| host.ends_with(suffix))
+}
+
+/// Returns whether a path begins with all segments of a route's path.
+pub fn is_below(path: &str, prefix: &str) -> bool {
+    let rest = path.strip_prefix(prefix);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The cluster's settings for routes.
@@ -134,6 +156,22 @@ pub struct RouteRecord {
     /// The tasks that listen on other ports than the routes name now, each with its port for every route. This
     /// happens only during an update.
     pub former_ports: BTreeMap<TaskId, Vec<u16>>,
+    /// By the index of their route.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub gates: BTreeMap<usize, Gate>,
+    /// Whether no task serves, but one is on its way. Requests then wait longer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
+}
+
+impl RouteRecord {
+    /// Removes the hashes of passwords. A proxy serves no host whose passwords it lacks.
+    pub fn forget_passwords(&mut self) {
+        let guards = self.gates.values_mut().map(|gate| &mut gate.guard);
+        for users in guards.filter_map(|guard| guard.users.as_mut()) {
+            users.clear();
+        }
+    }
 }
 
 /// The certificate that a serving node presents for a host.

@@ -32,6 +32,22 @@ pub fn restic() -> anyhow::Result<Vec<u8>> {
     root.finish()
 }
 
+/// Returns an archive with this machine's `node`.
+pub fn node() -> anyhow::Result<Vec<u8>> {
+    let mut root = Root::default();
+    root.add_program(
+        &run("node", &["-p", "process.execPath"])?.ok()?,
+        "usr/bin/node",
+    )?;
+    // Debian's build loads a part of its own library from these files.
+    let shared = "find /usr/share/nodejs/acorn* /usr/share/nodejs/cjs-module-lexer \
+                  /usr/share/nodejs/minimatch /usr/share/nodejs/undici -type f 2>/dev/null || true";
+    for path in run("sh", &["-c", shared])?.ok()?.lines() {
+        root.add_file(path, &path[1..])?;
+    }
+    root.finish()
+}
+
 pub fn nginx_program() -> anyhow::Result<String> {
     Ok(format!("{}/usr/sbin/nginx", unpacked()?))
 }

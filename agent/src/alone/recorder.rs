@@ -202,6 +202,9 @@ fn storable(
             }
             AssignmentItem::Certificate(_) if !has_secrets => return None,
             AssignmentItem::Proxy(record) if !has_secrets => Arc::make_mut(record).hop = None,
+            AssignmentItem::Route(record) if !has_secrets => {
+                Arc::make_mut(record).forget_passwords()
+            }
             AssignmentItem::Volume(_) => return None,
             _ => {}
         }

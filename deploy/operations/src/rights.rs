@@ -6,7 +6,8 @@
 mod caller;
 mod change;
 pub mod confinement;
-pub mod ownership;
+pub mod guards;
+mod ownership;
 mod ports;
 mod routes;
 mod settings;

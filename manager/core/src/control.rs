@@ -21,6 +21,7 @@ mod report;
 mod requests;
 mod resource;
 mod root;
+pub mod route_guards;
 mod service;
 pub mod stack;
 mod steering;

@@ -261,8 +261,7 @@ fn host(text: &str) -> Option<String> {
 }
 
 fn subnet(text: &str) -> Option<ipnet::IpNet> {
-    let address = text.parse::<std::net::IpAddr>().map(ipnet::IpNet::from);
-    Some(address.or_else(|_| text.parse()).ok()?.trunc())
+    crate::route::parse_subnet(text)
 }
 
 /// Reads `none`, or one word that contains `part`.

@@ -57,6 +57,9 @@ pub struct Cluster {
     /// backups do.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_floors: BTreeMap<String, Retention>,
+    /// The guards that admins have given to routes, by host and path. They outlast a deployer's removal of the service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub route_guards: BTreeMap<String, BTreeMap<String, crate::route::Guard>>,
     #[serde(skip_serializing_if = "RouteKeys::is_empty")]
     pub route_keys: RouteKeys,
 }

@@ -1,12 +1,18 @@
 //! Reads the value of `shoal.route`. Commas or white space separate its words. A word is a route, or an option of the
 //! route before it.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
 use super::{OwnCertificate, Route};
 
 const MAX_ROUTES: usize = 100;
 const MAX_REDIRECTED: usize = 20;
+const MAX_ALLOWED: usize = 256;
 const MAX_PATH_BYTES: usize = 1024;
-const OPTIONS: &str = "strip-prefix, h2c, redirect-from=HOST, certificate=SECRET and key=SECRET";
+const OPTIONS: &str = "strip-prefix, h2c, sticky, allow=SUBNET, password=SECRET, redirect-from=HOST, \
+                       certificate=SECRET and key=SECRET";
 
 /// Returns the routes, or the cause of the refusal as text for users.
 pub fn parse_routes(text: &str) -> Result<Vec<Route>, String> {
@@ -82,6 +88,12 @@ pub fn parse_host(text: &str) -> Result<String, String> {
     Ok(host)
 }
 
+/// Reads a subnet, or a single address.
+pub fn parse_subnet(text: &str) -> Option<IpNet> {
+    let address = text.parse::<IpAddr>().map(IpNet::from);
+    Some(address.or_else(|_| text.parse()).ok()?.trunc())
+}
+
 /// Paths have no escapes, because a client could write the same path in another way.
 fn parse_path(text: &str) -> Result<String, String> {
     let path = text.strip_suffix('/').unwrap_or(text);
@@ -103,6 +115,17 @@ fn set_option(route: &mut Route, word: &str) -> Result<(), String> {
     match word.split_once('=') {
         None if word == "strip-prefix" => route.strips_prefix = true,
         None if word == "h2c" => route.uses_http2 = true,
+        None if word == "sticky" => route.is_sticky = true,
+        Some(("allow", text)) => {
+            let refusal = || format!("{text:?} is not an address or a subnet such as 10.0.0.0/8");
+            route.allowed.push(parse_subnet(text).ok_or_else(refusal)?);
+        }
+        Some(("password", _)) if route.password.is_some() => {
+            return Err(format!("{route} can have only one password=SECRET"));
+        }
+        Some(("password", secret)) if !secret.is_empty() => {
+            route.password = Some(secret.to_owned());
+        }
         Some(("redirect-from", host)) => route.redirected.push(parse_host(host)?),
         Some(("certificate", secret)) if !secret.is_empty() => {
             route.certificate.get_or_insert_default().chain = secret.to_owned();
@@ -119,6 +142,9 @@ fn set_option(route: &mut Route, word: &str) -> Result<(), String> {
 fn complete(route: &mut Route) -> Result<(), String> {
     if route.redirected.len() > MAX_REDIRECTED {
         return Err(format!("{route} redirects over {MAX_REDIRECTED} hosts"));
+    }
+    if route.allowed.len() > MAX_ALLOWED {
+        return Err(format!("{route} allows over {MAX_ALLOWED} subnets"));
     }
     if route.host.starts_with('*') && !route.redirected.is_empty() {
         return Err(format!("a redirect cannot lead to the wildcard {route}"));
@@ -174,6 +200,16 @@ mod tests {
     }
 
     #[test]
+    fn a_route_can_be_sticky_and_guarded() {
+        let text = "a.test:80,sticky,allow=10.1.2.3/8,allow=2001:db8::1,password=staff b.test:80";
+        let routes = parse_routes(text).unwrap();
+        let allowed = Vec::from_iter(routes[0].allowed.iter().map(IpNet::to_string));
+        assert_eq!(allowed, ["10.0.0.0/8", "2001:db8::1/128"]);
+        assert_eq!(routes[0].password.as_deref(), Some("staff"));
+        assert!(routes[0].is_sticky && !routes[1].is_sticky && !routes[1].is_guarded());
+    }
+
+    #[test]
     fn a_refusal_names_its_cause() {
         for (text, cause) in [
             ("", "expected [http://]HOST"),
@@ -189,6 +225,9 @@ mod tests {
             ("a.test/%61:80", "whole segments"),
             ("a.test/*:80", "whole segments"),
             ("a.test:80,strip", "not one of the options"),
+            ("a.test:80,allow=", "not an address or a subnet"),
+            ("a.test:80,password=", "not one of the options"),
+            ("a.test:80,password=a,password=b", "only one"),
             ("a.test:80,key=k", "no certificate=SECRET"),
             ("http://a.test:80,certificate=c", "not encrypted"),
             ("*.example.com:80", "cannot get a certificate"),

@@ -72,6 +72,7 @@ mod requests;
 mod roles;
 mod rollouts;
 mod roots;
+mod route_sessions;
 mod route_views;
 mod routes;
 mod sent_images;

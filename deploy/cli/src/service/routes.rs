@@ -80,12 +80,18 @@ pub(super) fn written(route: &Route) -> String {
         uses_http2,
         redirected,
         certificate,
+        is_sticky,
+        allowed,
+        password,
     } = route;
 
     let scheme = if *is_plain { "http://" } else { "" };
     let mut words = vec![format!("{scheme}{host}{path}:{port}")];
     words.extend(strips_prefix.then(|| "strip-prefix".to_owned()));
     words.extend(uses_http2.then(|| "h2c".to_owned()));
+    words.extend(is_sticky.then(|| "sticky".to_owned()));
+    words.extend(allowed.iter().map(|subnet| format!("allow={subnet}")));
+    words.extend(password.iter().map(|secret| format!("password={secret}")));
     words.extend(
         redirected
             .iter()
@@ -111,7 +117,8 @@ mod tests {
 
     #[test]
     fn other_routes_keep_their_options() {
-        let kept = "a.test/api:80,strip-prefix,h2c,redirect-from=b.test,certificate=c,key=k";
+        let kept = "a.test/api:80,strip-prefix,h2c,sticky,allow=10.0.0.0/8,password=p,\
+                    redirect-from=b.test,certificate=c,key=k";
         let present = format!("{kept}\na.test:81,h2c\nc.test:82\n");
         let label = changed(&present, "http://A.test:90 d.test:91", "c.test").unwrap();
         assert_eq!(label, Some(format!("{kept} http://a.test:90 d.test:91")));

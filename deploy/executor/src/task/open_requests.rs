@@ -23,7 +23,7 @@ const NOTICE: Duration = Duration::from_millis(200);
 const LIMIT: Duration = Duration::from_secs(2);
 /// Longest wait for routed requests.
 const ROUTED_LIMIT: Duration = Duration::from_secs(30);
-/// The same while the service has no other task. New requests wait 10 s for the next task, and one WebSocket must not
+/// The same while the service has no other task. New requests wait 30 s for the next task, and one WebSocket must not
 /// use that time up.
 const LAST_ROUTED_LIMIT: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(50);

@@ -24,7 +24,7 @@ use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec
 
 use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
-use super::{Caller, ports, routes, settings};
+use super::{Caller, guards, ports, routes, settings};
 
 /// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
 /// checked revision, because the leader might choose another one.
@@ -181,6 +181,7 @@ fn service(
     present.map_or(Ok(()), |present| check_present(scope, present))?;
     check_task(scope, name, task, file)?;
     settings::check(scope, spec, present)?;
+    guards::check(scope.store, spec, present, file)?;
 
     let held = present.map_or(&[][..], |present| &present.endpoint.ports);
     endpoint

@@ -44,6 +44,10 @@ fn looks_alike(held: &Route, route: &Route) -> bool {
         port: _,
         strips_prefix: _,
         uses_http2: _,
+        is_sticky: _,
+        // See `guards`.
+        allowed: _,
+        password: _,
     } = route;
     *host == held.host
         && *path == held.path

@@ -26,6 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+use crate::early_answer::ReadToEnd;
 use crate::target::{ConnectError, connect_far};
 use crate::tls::{PairError, parse_pair, provider};
 
@@ -138,7 +139,7 @@ impl Call {
         self.stream.write_u8(answer).await?;
         self.stream.flush().await?;
 
-        if let Ok(mut task) = task {
+        if let Ok(mut task) = task.map(ReadToEnd::new) {
             tokio::io::copy_bidirectional(&mut self.stream, &mut task).await?;
         }
         Ok(())

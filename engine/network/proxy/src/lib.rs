@@ -4,8 +4,8 @@
 //! with whole tables. The process has no privileges, and goes on with its last table while the
 //! daemon restarts.
 //!
-//! A request passes `server` (connections, TLS), `request` (matching, rewriting, retries) and
-//! `target` (connections to one task, perhaps through the `hop`). `readiness` answers the checks of
+//! A request passes `server` (connections, TLS), `request` (matching, `guard`, rewriting, retries)
+//! and `target` (connections to one task, perhaps through the `hop`). `readiness` answers the checks of
 //! load balancers. All bounds are in [`limits`].
 //!
 //! ## Design notes
@@ -19,6 +19,8 @@
 
 mod access_log;
 mod client;
+mod early_answer;
+mod guard;
 mod hop;
 pub mod limits;
 mod meter;
@@ -28,6 +30,7 @@ mod readiness;
 mod request;
 mod routing;
 mod server;
+mod sticky;
 mod table;
 mod target;
 #[cfg(test)]
@@ -38,4 +41,5 @@ pub use client::{Options, Proxy};
 pub use process::main;
 pub use request::check::check_request;
 pub use server::proxy_protocol::check_proxy_header;
+pub use sticky::check_cookie;
 pub use table::{Backend, Keys, Place, Ports, Service, Table, Wanted};

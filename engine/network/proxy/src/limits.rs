@@ -24,12 +24,21 @@ pub const HEAD_BYTES: usize = 64 * KIB;
 /// Buffer for each direction of an HTTP/1.1 connection, and for sending on an HTTP/2 stream. The
 /// head of a task's answer must fit in it.
 pub const BUFFER_BYTES: usize = 64 * KIB;
-/// Data that the peer of an HTTP/2 stream may send ahead.
+/// Data that the client of an HTTP/2 stream may send ahead.
 pub const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// Data that a client may send ahead on all streams of a connection.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// A header of the PROXY protocol with its extensions. A larger one closes the connection.
 pub const PROXY_HEADER_BYTES: usize = 4 * KIB;
+/// The same two windows for a connection with a fast upload. They allow for 20 MB/s at a round trip
+/// of 100 ms.
+pub const WIDE_STREAM_WINDOW_BYTES: u32 = 3 * 1024 * 1024;
+pub const WIDE_CONNECTION_WINDOW_BYTES: u32 = 6 * 1024 * 1024;
+/// Connections with these windows. Further ones keep the small windows.
+pub const WIDE_CONNECTIONS: usize = 128;
+pub const WIDE_CONNECTIONS_OF_CLIENT: usize = 8;
+/// Data that a task may send ahead on an HTTP/2 stream.
+pub const TASK_WINDOW_BYTES: u32 = 128 * 1024;
 /// Connections that wait in the kernel, for example while a crashed proxy is replaced.
 pub const BACKLOG: i32 = 4096;
 
@@ -48,13 +57,30 @@ pub const STALL: Duration = Duration::from_secs(60);
 pub const QUIET: Duration = Duration::from_secs(3600);
 /// Time for a client to close its idle connection after GOAWAY.
 pub const GOODBYE: Duration = Duration::from_secs(5);
+/// Time for which the rest of an upload is read and dropped after an early answer. A client whose
+/// connection is reset while it sends would lose the answer.
+pub const LINGER: Duration = Duration::from_secs(30);
+/// The same for HTTP/2, which can stop an upload without a loss, and the longest pause in both.
+pub const SHORT_LINGER: Duration = Duration::from_secs(2);
 /// Silence after which TCP probes whether a client or another node is still there.
 pub const PROBE: Duration = Duration::from_secs(30);
+
+// Passwords. Each host checks one at a time.
+
+/// Requests that wait for a check on one host, and those of one client. Further requests get 429.
+pub const LOGINS: usize = 512;
+pub const LOGINS_OF_CLIENT: usize = 128;
+/// Time for which a request waits for its check. Then it gets 429.
+pub const LOGIN_WAIT: Duration = Duration::from_secs(10);
+/// Right passwords that a host remembers.
+pub const LOGINS_KEPT: usize = 1024;
 
 // Tasks.
 
 /// Time for which a request waits for a task that takes it. Then it gets 503.
 pub const WAIT: Duration = Duration::from_secs(10);
+/// The same while the service has no task, but one is starting.
+pub const WAIT_FOR_START: Duration = Duration::from_secs(30);
 /// Requests that wait for the tasks of one service. Further requests get 503 at once.
 pub const WAITING_OF_SERVICE: usize = 2000;
 /// First pause of a request that no task has taken. Each further pause is twice as long.

@@ -81,7 +81,6 @@ impl Measurement {
     }
 
     /// Keeps an attempt whose task a cookie has chosen out of the outcomes. Call it before any outcome.
-    #[cfg_attr(not(test), expect(dead_code, reason = "only sticky routes pin"))]
     pub(crate) fn note_pinned(&mut self) {
         self.is_pinned = true;
     }

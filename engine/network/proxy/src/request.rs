@@ -9,14 +9,16 @@ pub(crate) mod rewrite;
 pub(crate) mod upload;
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, UPGRADE, X_CONTENT_TYPE_OPTIONS,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, UPGRADE, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
 };
+use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
-use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use tokio::time::Instant;
 
@@ -24,8 +26,9 @@ use self::answer::{Answer, Exchange};
 use self::decision::{BAD_TARGET, Reply, decide};
 use self::forward::{Forwarding, NO_ANSWER};
 use self::rewrite::{compact, rewrite_request, rewrite_response};
-use self::upload::Upload;
+use self::upload::{Received, Upload};
 use crate::access_log::Line;
+use crate::guard::{Login, Unchecked};
 use crate::limits;
 use crate::readiness::READY_PATH;
 use crate::routing::Destination;
@@ -41,15 +44,16 @@ struct Routed {
     arrived: Instant,
 }
 
+/// Boxed, so that hyper does not keep room for this future in each idle connection.
+type Answering = Pin<Box<dyn Future<Output = Result<Response<Answer>, Reply>> + Send>>;
+
 pub(crate) fn handle(
     connection: Arc<Connection>,
-    request: Request<Incoming>,
+    request: Request<Received>,
 ) -> impl Future<Output = Result<Response<Answer>, Infallible>> + Send {
     let is_http1 = request.version() != Version::HTTP_2;
     let is_head = request.method() == Method::HEAD;
-    // Boxed, so that hyper does not keep room for this future in each idle connection.
-    let routed =
-        route(&connection, request).map(|one| Box::pin(forward(Arc::clone(&connection), one)));
+    let routed = begin(&connection, request);
 
     async move {
         let response = match routed {
@@ -72,14 +76,44 @@ pub(crate) fn handle(
     }
 }
 
-fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Routed, Reply> {
+fn begin(connection: &Arc<Connection>, request: Request<Received>) -> Result<Answering, Reply> {
+    let connection = Arc::clone(connection);
+    let (mut head, body) = request.into_parts();
+    let Some(login) = unchecked_login(&connection, &head) else {
+        let routed = route(&connection, Request::from_parts(head, body))?;
+        return Ok(Box::pin(forward(connection, routed)));
+    };
+
+    // The request counts for its service only after the check.
+    connection.activity.note_request(Instant::now());
+    Ok(Box::pin(async move {
+        if login.check().await.is_none() {
+            head.extensions.insert(Unchecked);
+        }
+        let routed = route(&connection, Request::from_parts(head, body))?;
+        forward(connection, routed).await
+    }))
+}
+
+fn unchecked_login(connection: &Connection, head: &Parts) -> Option<Login> {
+    head.headers.get(AUTHORIZATION)?;
+    let routing = connection.server.routing.load();
+    if routing.guards.is_empty() {
+        return None;
+    }
+
+    let origin = connection.origin(&routing.settings, &head.headers);
+    let destination = decide(head, origin, &routing.sites, &routing.settings).ok()?;
+    destination.access.login(&head.headers, origin.visitor)
+}
+
+fn route(connection: &Arc<Connection>, request: Request<Received>) -> Result<Routed, Reply> {
     let arrived = Instant::now();
     connection.activity.note_request(arrived);
     let routing = connection.server.routing.load();
     let origin = connection.origin(&routing.settings, request.headers());
     let (mut head, body) = request.into_parts();
     let mut line = (routing.settings.has_access_log).then(|| Line::new(&head, origin, arrived));
-    let is_from_http2 = head.version == Version::HTTP_2;
 
     let readiness = &connection.server.readiness;
     let decided = match head.uri.path() {
@@ -91,6 +125,7 @@ fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Rou
         if let Some(line) = &mut line {
             line.service = Some(destination.service_name.clone());
         }
+        destination.access.admit(&mut head, origin.visitor)?;
         let open = Arc::new(connection.open_request(origin)?);
         let has_unknown_length = !body.is_end_stream() && body.size_hint().exact().is_none();
         let client = &connection.address_text;
@@ -119,7 +154,7 @@ fn route(connection: &Arc<Connection>, request: Request<Incoming>) -> Result<Rou
         Version::HTTP_2 => limits::QUIET,
         _ => limits::STALL,
     };
-    let body = Upload::new(body, is_from_http2, &open, stall_limit);
+    let body = Upload::new(body, &open, stall_limit);
     let measurement = destination.service.meter.begin(arrived);
     Ok(Routed {
         request: Request::from_parts(head, body),
@@ -179,6 +214,10 @@ impl Reply {
         let mut response = Response::new(Answer::Own(None));
         *response.status_mut() = self.status();
         let headers = response.headers_mut();
+        if self.status() == StatusCode::UNAUTHORIZED {
+            let challenge = r#"Basic realm="restricted", charset="UTF-8""#;
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        }
         let text = match self {
             Self::Text(_, text) => Bytes::from(text),
             Self::Challenge(text) => Bytes::from(text),

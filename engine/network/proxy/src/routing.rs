@@ -9,10 +9,12 @@ use shoal_proto::route::{ProxyRecord, Route};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::guard::{Access, Guards};
 use crate::hop::Hop;
 use crate::limits;
 use crate::meter::Meter;
 use crate::request::matching::Sites;
+use crate::sticky::Cookie;
 use crate::table::{Place, Service, Table};
 use crate::target::Target;
 
@@ -26,6 +28,7 @@ pub(crate) struct Routing {
     pub(crate) has_keys: bool,
     /// Whether a route has HTTPS.
     pub(crate) needs_certificates: bool,
+    pub(crate) guards: Guards,
     targets: HashMap<(TaskId, u16, Place), Arc<Target>>,
     /// The targets that other proxies may ask for.
     local: HashMap<(TaskId, u16), Arc<Target>>,
@@ -37,6 +40,11 @@ pub(crate) struct Destination {
     pub(crate) service_name: String,
     pub(crate) service: Arc<ServiceState>,
     pub(crate) targets: Vec<Arc<Target>>,
+    pub(crate) access: Access,
+    /// `None` unless the route is sticky.
+    pub(crate) cookie: Option<Cookie>,
+    /// See [`Service::is_starting`].
+    pub(crate) is_starting: bool,
 }
 
 pub(crate) struct ServiceState {
@@ -64,7 +72,7 @@ impl Routing {
     /// Returns the routing for the next table, and a message if the hop's certificate is unusable.
     pub(crate) fn next(
         &self,
-        table: Table,
+        mut table: Table,
         meters: &mut Meters,
         workers: usize,
     ) -> (Self, Option<String>) {
@@ -81,7 +89,9 @@ impl Routing {
             ),
         };
 
+        let guards = self.guards.next(&mut table);
         let mut next = Self {
+            guards,
             settings: table.settings,
             hop,
             has_keys: self.has_keys || !table.lacks_keys,
@@ -117,12 +127,19 @@ impl Routing {
                 targets.push(Arc::clone(target));
             }
 
-            self.sites.insert(Arc::new(Destination {
+            let destination = Arc::new(Destination {
                 route: route.clone(),
                 service_name: service.name.clone(),
                 service: meters.service(service.id),
                 targets,
-            }));
+                access: self.guards.access(route),
+                cookie: route.is_sticky.then(|| Cookie::new(service.id, route)),
+                is_starting: service.is_starting,
+            });
+            if matches!(destination.access, Access::Guarded(_)) {
+                self.sites.note_guard(Arc::clone(&destination));
+            }
+            self.sites.insert(destination);
         }
     }
 

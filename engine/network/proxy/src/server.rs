@@ -2,9 +2,10 @@
 
 pub(crate) mod activity;
 pub(crate) mod connection;
+pub(crate) mod http2;
 pub(crate) mod listener;
 pub(crate) mod proxy_protocol;
-mod quota;
+pub(crate) mod quota;
 mod visitor;
 
 use std::net::IpAddr;
@@ -53,6 +54,8 @@ pub(crate) struct Server {
     requests: Arc<Quota>,
     /// Connections to the hop before their authentication.
     strangers: Arc<Quota>,
+    /// Connections of HTTP/2 with large windows.
+    wide: Arc<Quota>,
     /// The lock also puts the changes of the table in order.
     meters: Mutex<Meters>,
     id: u64,
@@ -80,6 +83,7 @@ impl Server {
             connections: Quota::new(connections, limits::CONNECTIONS_OF_CLIENT),
             requests: Quota::new(requests, limits::REQUESTS_OF_CLIENT),
             strangers: Quota::new(strangers, limits::HOP_STRANGERS_OF_ADDRESS),
+            wide: Quota::new(limits::WIDE_CONNECTIONS, limits::WIDE_CONNECTIONS_OF_CLIENT),
             meters: Mutex::default(),
             id: rand::random_range(1..=u64::MAX),
             started: Instant::now(),

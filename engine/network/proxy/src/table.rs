@@ -3,12 +3,13 @@
 //! A retired process of an earlier release reads [`Table`] too. New fields need no care, but a
 //! change that such a process would misread needs a new `protocol::VERSION`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::route::{CertificateRecord, ProxyRecord, Route};
+use shoal_proto::route::{CertificateRecord, Gate, ProxyRecord, Route};
 
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
@@ -56,6 +57,10 @@ pub struct Service {
     pub id: ServiceId,
     pub name: String,
     pub routes: Vec<Route>,
+    /// By the index of their route. A process that skips them serves no path of their hosts.
+    pub gates: BTreeMap<usize, Gate>,
+    /// Whether no task serves, but one is on its way.
+    pub is_starting: bool,
     /// Only the tasks that take new requests.
     pub tasks: Vec<Backend>,
 }

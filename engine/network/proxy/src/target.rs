@@ -16,11 +16,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::early_answer::ReadToEnd;
 use crate::hop::Hop;
 use crate::limits;
 use crate::meter::Meter;
 use crate::request::upload::Upload;
 use crate::server::Stream;
+use crate::sticky::Token;
 use crate::table::Place;
 
 /// The cause of a failure before any byte of a request was sent.
@@ -36,6 +38,7 @@ pub(crate) enum ConnectError {
 
 pub(crate) struct Target {
     pub(crate) task: TaskId,
+    pub(crate) token: Token,
     pub(crate) meter: Arc<Meter>,
     pub(crate) place: Place,
     port: u16,
@@ -133,6 +136,7 @@ impl Target {
     ) -> Self {
         Self {
             task,
+            token: Token::of(task),
             meter,
             port,
             place,
@@ -323,15 +327,15 @@ impl Lease {
 
 /// The errors of a connection reach its requests, so its task ignores them.
 async fn handshake(stream: Box<dyn Stream>, is_http2: bool) -> hyper::Result<Sender> {
-    let stream = TokioIo::new(stream);
     if is_http2 {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-            .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
-            // With a smaller window, a few slow clients would stall the streams of all others.
-            .initial_connection_window_size(limits::STREAMS * limits::STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(limits::TASK_WINDOW_BYTES)
+            // The streams' windows alone bound the memory. h2 closes a connection whose unread frames
+            // take more than half of this window, and counts 256 bytes for the smallest.
+            .initial_connection_window_size(i32::MAX.unsigned_abs())
             .max_header_list_size(limits::HEAD_BYTES as u32)
             .max_send_buf_size(limits::BUFFER_BYTES)
-            .handshake(stream)
+            .handshake(TokioIo::new(stream))
             .await?;
         tokio::spawn(connection);
         return Ok(Sender::Http2(Arc::new(sender)));
@@ -339,7 +343,7 @@ async fn handshake(stream: Box<dyn Stream>, is_http2: bool) -> hyper::Result<Sen
 
     let (sender, connection) = http1::Builder::new()
         .max_buf_size(limits::BUFFER_BYTES)
-        .handshake(stream)
+        .handshake(TokioIo::new(ReadToEnd::new(stream)))
         .await?;
     tokio::spawn(connection.with_upgrades());
     Ok(Sender::Http1(sender))

@@ -4,11 +4,14 @@ mod attempts;
 mod balancers;
 mod bounds;
 mod decisions;
+mod guards;
 mod hop;
 mod outcomes;
 mod peers;
 mod protocols;
 mod readiness;
+mod sticky;
+mod uploads;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -140,6 +143,7 @@ fn table(routes: &str, ports: &[u16]) -> Table {
         name: "web".into(),
         tasks: ports.iter().map(backend).collect(),
         routes,
+        ..Service::default()
     };
     Table {
         services: vec![service],

@@ -40,7 +40,7 @@ pub fn note(store: &Store, request: &ControlRequest, author: &str, changes: &mut
 }
 
 /// Only the names of users have no colon, and all other callers have the rights of an admin.
-fn is_admin(cluster: &Cluster, author: &str) -> bool {
+pub(crate) fn is_admin(cluster: &Cluster, author: &str) -> bool {
     let mut users = cluster.users.iter().map(|user| &user.spec);
     author.contains(':') || users.any(|user| user.name == author && user.role == UserRole::Admin)
 }

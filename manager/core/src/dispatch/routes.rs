@@ -7,11 +7,11 @@ use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
-use shoal_proto::route::{CertificateRecord, ProxyRecord, Route, RouteRecord};
+use shoal_proto::route::{CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord};
 use shoal_proto::spec::{Availability, ServiceSpec};
 
 use super::Items;
-use crate::network::routes::{presented, serves};
+use crate::network::routes::{enforced_guard, has_guard, presented, serves};
 use crate::slot::direction::is_unfinished;
 use crate::store::change::Object;
 use crate::store::{Event, Store};
@@ -27,6 +27,8 @@ pub(super) fn records(store: &Store, node: NodeId) -> Vec<AssignmentItem> {
     if proxy.serves {
         let hosts = store.routed_hosts();
         items.extend(hosts.filter_map(|host| certificate(store, host)));
+    } else {
+        items.iter_mut().for_each(forget_passwords);
     }
     items.push(AssignmentItem::Proxy(proxy));
     items
@@ -55,12 +57,35 @@ fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
         return None;
     }
 
+    let mut routes = service.spec.routes.clone();
+    let mut gates = BTreeMap::new();
+    for (index, route) in routes.iter_mut().enumerate() {
+        if has_guard(store, &route.host) {
+            let guard = enforced_guard(store, &service.spec, route);
+            let path = std::mem::replace(&mut route.path, CLOSED_PATH.into());
+            gates.insert(index, Gate { path, guard });
+        }
+    }
+
+    let tasks = || store.tasks_of_service(id);
     Some(AssignmentItem::Route(Arc::new(RouteRecord {
         service: id,
         name: service.spec.name.clone(),
-        routes: service.spec.routes.clone(),
+        routes,
         former_ports: former_ports(store, service),
+        gates,
+        is_starting: !tasks().any(|task| task.is_serving())
+            && tasks().any(|task| task.is_runnable() && task.is_on_node()),
     })))
+}
+
+/// Only the nodes that serve routes get the hashes of passwords.
+fn forget_passwords(item: &mut AssignmentItem) {
+    if let AssignmentItem::Route(record) = item
+        && !record.gates.is_empty()
+    {
+        Arc::make_mut(record).forget_passwords();
+    }
 }
 
 /// Returns the ports of the tasks that an update or a rollback with other ports has not reached.
@@ -149,6 +174,17 @@ impl<'a> Changes<'a> {
             }
         }
 
+        // A guard changes the records of all services on its host.
+        let guards = |store: &'a Store| store.cluster().map(|one| &one.route_guards);
+        if concerns_all && guards(old) != guards(new) {
+            services.extend(new.routed_services().map(|service| service.id));
+        }
+        for host in &hosts {
+            if has_guard(old, host) != has_guard(new, host) {
+                services.extend(new.routes_of_host(host).map(|(service, _)| service.id));
+            }
+        }
+
         let mut routes = Items::new();
         for id in services {
             compare(&mut routes, route(old, id), route(new, id));
@@ -192,6 +228,8 @@ impl<'a> Changes<'a> {
             items.clone_from(&self.routes);
             if serves {
                 items.extend(self.certificates.clone());
+            } else {
+                items.values_mut().flatten().for_each(forget_passwords);
             }
             compare(
                 &mut items,

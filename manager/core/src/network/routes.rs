@@ -8,7 +8,9 @@ use std::sync::Arc;
 use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Secret, Service};
-use shoal_proto::route::{HTTP_PORT, HTTPS_PORT, OwnCertificate, is_local};
+use shoal_proto::route::{
+    Guard, HTTP_PORT, HTTPS_PORT, OwnCertificate, Route, is_local, parse_users,
+};
 use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
 use shoal_proto::text::mend_pem;
 
@@ -79,6 +81,42 @@ fn own_pair(store: &Store, spec: &ServiceSpec, own: &OwnCertificate) -> Option<K
         chain: text(&own.chain)?,
         key: text(&own.key)?,
     })
+}
+
+/// Returns the guard that the options of a route describe. `content` returns the data of a secret. A secret that is
+/// missing or unusable gives a guard without passwords, which admits nobody.
+pub fn guard_of<'a>(
+    spec: &ServiceSpec,
+    route: &Route,
+    content: impl Fn(&SecretReference) -> Option<&'a [u8]>,
+) -> Guard {
+    let users = |name: &String| {
+        let file = secret_named(spec, name).and_then(&content);
+        file.and_then(|file| parse_users(file).ok())
+            .unwrap_or_default()
+    };
+    Guard {
+        allowed: route.allowed.clone(),
+        users: route.password.as_ref().map(users),
+    }
+}
+
+/// Returns the guard that the nodes enforce. An admin's guard also holds after an automatic rollback to a spec
+/// without it, which a deployer could bring about.
+pub fn enforced_guard(store: &Store, spec: &ServiceSpec, route: &Route) -> Guard {
+    let own = guard_of(spec, route, |one| {
+        Some(&store.secret(one.id)?.spec.data[..])
+    });
+    match store.admins_guard(route) {
+        Some(admins) if !own.is_as_strict_as(admins) => admins.clone(),
+        _ => own,
+    }
+}
+
+/// Returns whether the nodes enforce a guard on any path of a host.
+pub fn has_guard(store: &Store, host: &str) -> bool {
+    let mut routes = store.routes_of_host(host).map(|(_, route)| route);
+    routes.any(|route| route.is_guarded() || store.admins_guard(route).is_some())
 }
 
 /// Returns the secret that an option of a route names. A stack gives its secrets longer names, but keeps their targets.

@@ -1,5 +1,7 @@
 //! Routes: their owners, the tasks behind them, and the records that nodes get.
 
+mod guards;
+
 use std::collections::BTreeMap;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey};

@@ -6,7 +6,7 @@ use imbl::OrdSet;
 use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{CertificateId, ServiceId};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Route, RoutingSpec};
+use shoal_proto::route::{Guard, Route, RoutingSpec};
 
 use super::Store;
 
@@ -71,6 +71,12 @@ impl Store {
             .filter_map(|(_, id)| self.service(*id))
             .flat_map(|service| service.spec.routes.iter().map(move |one| (service, one)))
             .filter(move |(_, route)| route.hosts().any(|own| own == host))
+    }
+
+    /// Returns the guard that an admin has given to the host and the path of a route.
+    pub fn admins_guard(&self, route: &Route) -> Option<&Guard> {
+        let of_host = self.cluster()?.route_guards.get(&route.host)?;
+        of_host.get(&route.path)
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {

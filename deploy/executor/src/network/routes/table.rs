@@ -73,6 +73,8 @@ pub(super) fn build(
         id: record.service,
         name: record.name.clone(),
         routes: record.routes.clone(),
+        gates: record.gates.clone(),
+        is_starting: record.is_starting,
         tasks: tasks.remove(&record.service).unwrap_or_default(),
     });
     Table {

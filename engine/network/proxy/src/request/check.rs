@@ -97,10 +97,7 @@ fn check_reply(reply: &Reply) {
 fn check_readings(path: &[u8], route: &Route, routes: &[&Route], steps: usize) {
     let segments = || path.split(|byte| *byte == b'/');
     let shown = path.escape_ascii();
-    assert!(
-        !segments().any(|one| one == b"." || one == b".."),
-        "{shown}"
-    );
+    assert!(!segments().any(|one| one == b".."), "{shown}");
     let is_prefix = |other: &&&Route| {
         matches!(
             path.strip_prefix(other.path.as_bytes()),
@@ -121,6 +118,7 @@ fn check_readings(path: &[u8], route: &Route, routes: &[&Route], steps: usize) {
     let readings = [
         decode_once(path),
         merged,
+        Vec::from_iter(segments().filter(|segment| *segment != b".")).join(&b'/'),
         path.iter()
             .map(|&byte| if byte == b'\\' { b'/' } else { byte })
             .collect(),

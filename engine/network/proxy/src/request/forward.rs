@@ -16,6 +16,7 @@ use crate::limits;
 use crate::meter::Measurement;
 use crate::routing::Destination;
 use crate::server::connection::Connection;
+use crate::sticky::Token;
 use crate::target::{ConnectError, Lease, Target};
 
 const NO_TASK: Reply = Reply::Text(
@@ -54,6 +55,7 @@ pub(super) struct Forwarding<'a> {
     destination: Arc<Destination>,
     /// The measurement of the whole request.
     client: &'a mut Measurement,
+    arrived: Instant,
     deadline: Instant,
     pause: Duration,
     /// The tasks that have failed since the last pause.
@@ -62,6 +64,10 @@ pub(super) struct Forwarding<'a> {
     blamed: Vec<TaskId>,
     /// Whether an attempt has failed. Pooled connections are then suspect too.
     is_retry: bool,
+    /// Whether a cookie has chosen the task of the present attempt.
+    is_pinned: bool,
+    /// Whether the last attempt has used a connection from the pool.
+    was_pooled: bool,
     /// Whether a task itself has refused the last connection.
     was_refused: bool,
 }
@@ -77,11 +83,14 @@ impl<'a> Forwarding<'a> {
             connection,
             destination,
             client,
+            arrived: now,
             deadline: now + limits::WAIT,
             pause: limits::FIRST_PAUSE,
             tried: Vec::new(),
             blamed: Vec::new(),
             is_retry: false,
+            is_pinned: false,
+            was_pooled: false,
             was_refused: false,
         }
     }
@@ -92,16 +101,28 @@ impl<'a> Forwarding<'a> {
     ) -> Result<(Response<Incoming>, Attempt), Reply> {
         // A request arrives at most twice, so one that crashes its task cannot crash them all.
         let mut spare = copy_if_repeatable(&request);
+        let cookie = self.destination.cookie.as_ref();
+        let token = cookie.and_then(|cookie| cookie.read(request.headers()));
         loop {
             let now = Instant::now();
-            let Some(target) = choose(&self.destination.targets, &self.tried, now).cloned() else {
+            let pinned = token.and_then(|token| self.pinned(token)).cloned();
+            self.is_pinned = pinned.is_some();
+            let choice = || choose(&self.destination.targets, &self.tried, now).cloned();
+            let Some(target) = pinned.or_else(choice) else {
                 Box::pin(self.wait()).await?;
                 continue;
             };
 
             let task = target.task;
             request = match self.attempt(target, request, now).await {
-                Ok(answered) => return Ok(answered),
+                Ok((mut response, attempt)) => {
+                    if let Some(cookie) =
+                        self.destination.cookie.as_ref().filter(|_| !self.is_pinned)
+                    {
+                        cookie.set(attempt.target.token, response.headers_mut());
+                    }
+                    return Ok((response, attempt));
+                }
                 Err(Setback::Unsent(_)) if Instant::now() >= self.deadline => {
                     return Err(if self.was_refused { REFUSED } else { NO_TASK });
                 }
@@ -110,10 +131,20 @@ impl<'a> Forwarding<'a> {
                 Err(Setback::Final(reply)) => return Err(reply),
             };
 
+            // A session does not move only because the task has closed a pooled connection.
+            if !(self.is_pinned && self.was_pooled) {
+                self.tried.push(task);
+            }
             self.is_retry = true;
-            self.tried.push(task);
             self.follow_table()?;
         }
+    }
+
+    /// Returns the task that a cookie names, unless it has left, is silent or has failed this request.
+    fn pinned(&self, token: Token) -> Option<&Arc<Target>> {
+        let mut targets = self.destination.targets.iter();
+        let target = targets.find(|target| target.token == token)?;
+        (!target.is_silent() && !self.tried.contains(&target.task)).then_some(target)
     }
 
     async fn attempt(
@@ -123,8 +154,12 @@ impl<'a> Forwarding<'a> {
         now: Instant,
     ) -> Result<(Response<Incoming>, Attempt), Setback> {
         let mut measurement = target.meter.begin(now);
+        if self.is_pinned {
+            measurement.note_pinned();
+        }
         let is_http2 = request.version() == Version::HTTP_2;
         let pooled = (!self.is_retry).then(|| target.reuse(self.connection.worker, is_http2, now));
+        self.was_pooled = matches!(pooled, Some(Some(_)));
         let lease = match pooled.flatten() {
             Some(lease) => Some(lease),
             // Boxed, because a TLS handshake would make the future of each request large.
@@ -202,6 +237,10 @@ impl<'a> Forwarding<'a> {
         let new_table = self.connection.server.new_table.notified();
         if self.follow_table()? {
             return Ok(());
+        }
+
+        if self.destination.is_starting {
+            self.deadline = self.arrived + limits::WAIT_FOR_START;
         }
 
         let now = Instant::now();

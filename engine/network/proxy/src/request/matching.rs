@@ -4,15 +4,18 @@
 //! A path goes to the task as the client wrote it, and servers read paths in many ways: they decode
 //! escapes once or twice, merge slashes, take `\` for `/`, drop `;parameters`, and resolve dot
 //! segments. If `/admin` had its own route, `/%61dmin` would pass it by and reach the task of `/`.
-//! So a path is refused if any such reading could have a dot segment or belong to another route.
-//! Other odd paths pass, such as GitLab's `/projects/group%2Fname`. Paths are case-sensitive.
+//! So a path is refused if any such reading could have a segment `..` or belong to another route.
+//! Other odd paths pass, such as GitLab's `/projects/group%2Fname` and Jupyter's `/.%2Fsrc`.
+//!
+//! Paths are case-sensitive. But Express and Windows serve `/admin` for `/ADMIN`, so such a path is
+//! refused, too, if `/admin` has a guard.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::ops::Deref;
 
-use shoal_proto::route::{Route, is_local};
+use shoal_proto::route::{Route, is_below, is_local};
 
 /// A map from hosts, of which some are wildcards for one label.
 #[derive(Debug)]
@@ -70,6 +73,8 @@ pub(crate) struct Sites<T>(Hosts<Site<T>>);
 /// because that can belong to another stack.
 pub(crate) struct Site<T> {
     root: Node<T>,
+    /// The routes with a guard once more, by the keys of [`loosely`].
+    guarded: Node<T>,
     /// The route to whose host the requests are redirected that match no path.
     pub(crate) redirect: Option<T>,
     /// Whether the cluster orders the host's certificate. Otherwise challenges go to the tasks.
@@ -116,9 +121,25 @@ impl<T: Clone + Deref<Target: AsRef<Route>>> Sites<T> {
         node.route.get_or_insert(value);
     }
 
+    /// Notes that a route has a guard, which no other spelling of its path may avoid.
+    pub(crate) fn note_guard(&mut self, value: T) {
+        let route: &Route = (*value).as_ref();
+        let mut node = &mut self.site(&route.host, route).guarded;
+        for key in route
+            .path
+            .split('/')
+            .map(loosely)
+            .filter(|key| !key.is_empty())
+        {
+            node = node.children.entry(key.into()).or_default();
+        }
+        node.route.get_or_insert(value);
+    }
+
     fn site(&mut self, host: &str, route: &Route) -> &mut Site<T> {
         let site = self.0.entry(host).or_insert_with(|| Site {
             root: Node::default(),
+            guarded: Node::default(),
             redirect: None,
             uses_acme: false,
         });
@@ -140,61 +161,92 @@ impl<T: Clone + Deref<Target: AsRef<Route>>> Sites<T> {
     }
 }
 
-impl<T> Site<T> {
+impl<T: Deref<Target: AsRef<Route>>> Site<T> {
     /// Returns the route with the longest prefix of whole segments. `path` begins with a slash.
     pub(crate) fn find(&self, path: &str) -> Result<Option<&T>, Ambiguous> {
-        if has_dot_segment(path) {
+        if has_parent_segment(path) {
             return Err(Ambiguous);
         }
+        self.root.check_readings(path, exactly)?;
+        self.guarded.check_readings(path, loosely)?;
 
         let mut node = &self.root;
         let mut found = node.route.as_ref();
-        // Whether the path so far is spelled as the prefix of `node` is.
-        let mut is_literal = true;
         for segment in path.split('/').skip(1) {
-            if node.children.is_empty() {
+            let Some(child) = node.children.get(segment) else {
                 break;
-            }
-            if segment.is_empty() {
-                is_literal = false;
-                continue;
-            }
-
-            node = match node.children.get(segment) {
-                Some(child) => child,
-                None => match node.child_after_decoding(segment)? {
-                    Some(child) => {
-                        is_literal = false;
-                        child
-                    }
-                    None => break,
-                },
             };
-            match &node.route {
-                Some(_) if !is_literal => return Err(Ambiguous),
-                Some(route) => found = Some(route),
-                None => {}
-            }
+            node = child;
+            found = node.route.as_ref().or(found);
         }
         Ok(found)
     }
 }
 
-impl<T> Node<T> {
-    fn child_after_decoding(&self, segment: &str) -> Result<Option<&Self>, Ambiguous> {
-        let child = |name| self.children.get(str::from_utf8(name).ok()?);
-        let decoded = decode(segment);
-        let name = until_delimiter(&decoded);
-        if name.len() == decoded.len() {
-            return Ok(child(name));
+impl<T: Deref<Target: AsRef<Route>>> Node<T> {
+    /// Follows all readings of a path at once. Fails if one reaches a route that the path does not
+    /// spell out.
+    fn check_readings(&self, path: &str, spell: fn(&str) -> Cow<'_, str>) -> Result<(), Ambiguous> {
+        if self.children.is_empty() {
+            return Ok(());
         }
 
-        // Servers disagree about the text after the delimiter, so it could lead to any route below.
-        match name.is_empty() || child(name).is_some() {
-            true => Err(Ambiguous),
-            false => Ok(None),
+        let is_other = |value: &T| !is_below(path, &(**value).as_ref().path);
+        let mut nodes = vec![self];
+        for segment in path.split('/').skip(1) {
+            // Parameters end at any later separator, at the latest with the segment.
+            let mut in_parameters: Vec<&Self> = Vec::new();
+            for part in decode(segment).split(|byte| b"/\\".contains(byte)) {
+                let name = until_delimiter(part);
+                let text = String::from_utf8_lossy(name);
+                let key = spell(&text);
+                if !key.is_empty() {
+                    nodes =
+                        Vec::from_iter(nodes.iter().filter_map(|node| node.children.get(&*key)));
+                }
+                if nodes
+                    .iter()
+                    .filter_map(|node| node.route.as_ref())
+                    .any(is_other)
+                {
+                    return Err(Ambiguous);
+                }
+
+                match part.get(name.len()) {
+                    Some(b';') => in_parameters.append(&mut nodes),
+                    // The path ends here, or the name is that of no route.
+                    Some(_) => nodes.clear(),
+                    None => {}
+                }
+                remove_repeated(&mut in_parameters);
+                nodes.extend(&in_parameters);
+                remove_repeated(&mut nodes);
+            }
+            if nodes.is_empty() {
+                break;
+            }
         }
+        Ok(())
     }
+}
+
+fn remove_repeated<T>(nodes: &mut Vec<&T>) {
+    nodes.sort_unstable_by_key(|node| std::ptr::from_ref::<T>(node));
+    nodes.dedup_by_key(|node| std::ptr::from_ref::<T>(node));
+}
+
+/// Returns the key of a segment, which is empty if servers skip the segment.
+fn exactly(name: &str) -> Cow<'_, str> {
+    match name.trim_ascii_end() {
+        "." => "".into(),
+        _ => name.into(),
+    }
+}
+
+/// Returns the key of a segment for servers that ignore case, and dots and spaces at the end.
+fn loosely(name: &str) -> Cow<'_, str> {
+    let name = name.trim_end_matches(|one: char| one == '.' || one.is_ascii_whitespace());
+    name.to_uppercase().to_lowercase().into()
 }
 
 /// Returns the start of a decoded segment, up to the first byte at which some server ends it.
@@ -203,9 +255,9 @@ fn until_delimiter(segment: &[u8]) -> &[u8] {
     &segment[..end.unwrap_or(segment.len())]
 }
 
-fn has_dot_segment(path: &str) -> bool {
+fn has_parent_segment(path: &str) -> bool {
     // Windows ignores spaces at the end of a name.
-    let is_dots = |segment| matches!(until_delimiter(segment).trim_ascii_end(), b"." | b"..");
+    let is_dots = |segment| until_delimiter(segment).trim_ascii_end() == b"..";
     let decoded = decode(path);
     decoded.split(|byte| b"/\\".contains(byte)).any(is_dots)
 }

@@ -1,5 +1,6 @@
 //! The body of a request on its way to a task.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -9,20 +10,51 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
+use crate::limits;
 use crate::server::activity::Stamp;
 use crate::server::connection::OpenRequest;
+use crate::server::http2::Inflow;
+
+/// The body of a request as it comes from the client.
+pub(crate) enum Received {
+    Http1(Incoming),
+    Http2(Inflow),
+}
+
+impl Received {
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match self {
+            Self::Http1(body) => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+            Self::Http2(body) => body.poll_frame(context),
+        }
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
+        }
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(body) => body.size_hint(),
+            Self::Http2(body) => body.size_hint(),
+        }
+    }
+}
 
 /// Contains `None` for a request without a body.
 #[derive(Default)]
 pub(crate) struct Upload(Option<Box<Streaming>>);
 
 struct Streaming {
-    body: Incoming,
-    /// Whether the body must end with END_STREAM. hyper takes a reset without an error code for the
-    /// end too, and the task would then take a part of the body for the whole.
-    is_http2: bool,
+    body: Received,
+    /// Whether the body has ended or failed.
+    is_over: bool,
     progress: Arc<Progress>,
     /// A task can answer early and read on. Its connection then still counts for the limits.
     request: Arc<OpenRequest>,
@@ -40,12 +72,7 @@ pub(crate) struct Progress {
 }
 
 impl Upload {
-    pub(crate) fn new(
-        body: Incoming,
-        is_http2: bool,
-        request: &Arc<OpenRequest>,
-        stall_limit: Duration,
-    ) -> Self {
+    pub(crate) fn new(body: Received, request: &Arc<OpenRequest>, stall_limit: Duration) -> Self {
         if body.is_end_stream() {
             return Self(None);
         }
@@ -57,7 +84,7 @@ impl Upload {
         };
         Self(Some(Box::new(Streaming {
             body,
-            is_http2,
+            is_over: false,
             progress: Arc::new(progress),
             request: Arc::clone(request),
             stall_limit,
@@ -77,7 +104,7 @@ impl Streaming {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Frame<Bytes>>, StatusCode>> {
-        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+        let Poll::Ready(frame) = self.body.poll_frame(context) else {
             // The time starts only now, because a task that reads slowly is not the client's fault.
             if !std::mem::replace(&mut self.is_waiting, true) {
                 self.stall.as_mut().reset(Instant::now() + self.stall_limit);
@@ -90,10 +117,36 @@ impl Streaming {
         self.is_waiting = false;
         self.progress.moved.set(now);
         self.request.connection.activity.note_data(now);
-        Poll::Ready(match frame {
-            None if self.is_http2 && !self.body.is_end_stream() => Err(StatusCode::BAD_REQUEST),
-            frame => frame.transpose().map_err(|_| StatusCode::BAD_REQUEST),
-        })
+        Poll::Ready(frame.transpose().map_err(|_| StatusCode::BAD_REQUEST))
+    }
+
+    /// Reads the rest of a body that no task wants, so that the client gets to read the answer.
+    async fn discard(mut self: Box<Self>) {
+        let limit = match self.body {
+            Received::Http1(_) => limits::LINGER,
+            Received::Http2(_) => limits::SHORT_LINGER,
+        };
+        let read_all = async {
+            loop {
+                let frame = poll_fn(|context| self.body.poll_frame(context));
+                if !matches!(timeout(limits::SHORT_LINGER, frame).await, Ok(Some(Ok(_)))) {
+                    return;
+                }
+            }
+        };
+        let _ = timeout(limit, read_all).await;
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some(rest) = self.0.take()
+            && !rest.is_over
+            && !rest.body.is_end_stream()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(rest.discard());
+        }
     }
 }
 
@@ -113,6 +166,7 @@ impl Body for Upload {
             streaming.progress.fault.get_or_init(|| status);
             io::ErrorKind::UnexpectedEof.into()
         });
+        streaming.is_over = !matches!(frame, Ok(Some(_)));
         Poll::Ready(frame.transpose())
     }
 

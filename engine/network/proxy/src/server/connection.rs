@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use http::{HeaderMap, HeaderValue, StatusCode};
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use shoal_proto::route::ProxyRecord;
@@ -20,12 +20,14 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
+use super::http2::Http2;
 use super::quota::{Exceeded, Permit};
 use super::visitor::visitor;
 use super::{Server, Stream, is_trusted};
 use crate::limits;
 use crate::request::decision::{Origin, Reply};
 use crate::request::handle;
+use crate::request::upload::Received;
 
 const NO_CERTIFICATE: Reply = Reply::Text(
     StatusCode::SERVICE_UNAVAILABLE,
@@ -151,7 +153,9 @@ impl Connection {
 
     fn serve_http1(self: &Arc<Self>, stream: Box<dyn Stream>) -> Serving {
         let connection = Arc::clone(self);
-        let service = service_fn(move |request| handle(Arc::clone(&connection), request));
+        let service = service_fn(move |request: http::Request<_>| {
+            handle(Arc::clone(&connection), request.map(Received::Http1))
+        });
         let served = http1::Builder::new()
             // `Activity` limits the time for a head, without a timer for each request.
             .header_read_timeout(None)
@@ -166,16 +170,7 @@ impl Connection {
     }
 
     fn serve_http2(self: &Arc<Self>, stream: Box<dyn Stream>) -> Serving {
-        let connection = Arc::clone(self);
-        let service = service_fn(move |request| handle(Arc::clone(&connection), request));
-        let served = http2::Builder::new(TokioExecutor::new())
-            .max_concurrent_streams(limits::STREAMS)
-            .max_header_list_size(limits::HEAD_BYTES as u32)
-            .max_send_buf_size(limits::BUFFER_BYTES)
-            .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
-
+        let served = Http2::new(Arc::clone(self), stream);
         self.drive(served, self.closing.clone(), |served| {
             served.graceful_shutdown()
         })

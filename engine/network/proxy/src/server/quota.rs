@@ -34,7 +34,7 @@ pub(crate) struct Permit {
 }
 
 impl Quota {
-    pub(super) fn new(limit: usize, limit_of_client: usize) -> Arc<Self> {
+    pub(crate) fn new(limit: usize, limit_of_client: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
             limit_of_client: limit_of_client.min(limit.div_ceil(4)),
@@ -43,7 +43,7 @@ impl Quota {
     }
 
     /// `client` is `None` for a client to which only the total limit applies.
-    pub(super) fn take(self: &Arc<Self>, client: Option<IpAddr>) -> Result<Permit, Exceeded> {
+    pub(crate) fn take(self: &Arc<Self>, client: Option<IpAddr>) -> Result<Permit, Exceeded> {
         let client = client.map(network);
         let mut used = self.used.lock();
         if used.total >= self.limit {
@@ -86,7 +86,7 @@ impl Drop for Permit {
 }
 
 /// A client with IPv6 can use any address of its /64.
-fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

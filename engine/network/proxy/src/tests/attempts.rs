@@ -84,6 +84,26 @@ async fn a_request_waits_for_the_first_task() {
 }
 
 #[tokio::test]
+async fn a_request_waits_longer_for_a_task_that_is_starting() {
+    let mut starting = table(ROUTE, &[]);
+    starting.services[0].is_starting = true;
+    let node = Node::start(starting.clone());
+    let task = Task::start().await;
+    let mut client = node.client(true).await;
+    let start = async {
+        node.until_a_request_waits().await;
+        skip(limits::WAIT * 2).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        node.server.set_table(table(ROUTE, &[task.port]));
+    };
+    assert_eq!(tokio::join!(client.ask("POST", "/"), start).0.0, 200);
+
+    node.server.set_table(starting);
+    let (status, _) = within(limits::WAIT_FOR_START, client.ask("GET", "/")).await;
+    assert_eq!(status, 503);
+}
+
+#[tokio::test]
 async fn a_request_tries_until_its_task_listens() {
     let (socket, port) = refusing();
     let node = Node::start(table(ROUTE, &[port]));

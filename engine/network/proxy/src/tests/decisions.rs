@@ -63,10 +63,19 @@ fn the_longest_prefix_wins_unless_the_path_is_ambiguous() {
             "port 2",
             "/api /api/ /api?x /api/v2 /api/v2/ /api//x /api/a%2Fb /api/v2/admins",
         ),
+        (
+            "port 1",
+            "/.%23notes.txt /.%2Fsrc /x/./y /;x /%2Fx /a\"b /.%3F/api",
+        ),
+        ("port 2", "/api/.%23notes.txt /api/./x /api/v2/.%2Fsrc"),
+        (
+            "400",
+            "/./api /.%2Fapi /.;x/api /;%2Fx/api /api/./v2/admin /..%23x",
+        ),
         ("port 3", "/api/v2/admin /api/v2/admin//%61;x"),
         (
             "400",
-            "/.. /x/./y /%2e%2E/ /x/..;/y /x%2F..%2Fy /x\\..\\y /%252e%252e /..%20/ /..%00",
+            "/.. /x/../y /%2e%2E/ /x/..;/y /x%2F..%2Fy /x\\..\\y /%252e%252e /..%20/ /..%00",
         ),
         (
             "400",

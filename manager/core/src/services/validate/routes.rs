@@ -3,7 +3,7 @@
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{ROUTE_NODES, ROUTE_SHARED_HOSTS};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Route, RoutingSpec, is_within};
+use shoal_proto::route::{Route, RoutingSpec, is_within, parse_users};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::NAMESPACE_LABEL;
 
@@ -43,6 +43,7 @@ pub(super) fn check(
     let held = same_stack.map_or(&[][..], |own| &own.spec.routes);
     for (index, route) in spec.routes.iter().enumerate() {
         check_secrets(spec, route)?;
+        check_passwords(spec, route, store)?;
         if route.redirected.contains(&route.host) {
             return Err(Failure::invalid(format!("{route} redirects to itself")));
         }
@@ -93,7 +94,8 @@ fn check_secrets(spec: &ServiceSpec, route: &Route) -> Result<(), Failure> {
     let mut names = route
         .certificate
         .iter()
-        .flat_map(|own| [&own.chain, &own.key]);
+        .flat_map(|own| [&own.chain, &own.key])
+        .chain(&route.password);
     match names.find(|name| secret_named(spec, name).is_none()) {
         Some(name) => Err(Failure::invalid(format!(
             "the route {route} names the secret {name}, which the service does not have: add it \
@@ -101,6 +103,19 @@ fn check_secrets(spec: &ServiceSpec, route: &Route) -> Result<(), Failure> {
         ))),
         None => Ok(()),
     }
+}
+
+fn check_passwords(spec: &ServiceSpec, route: &Route, store: &Store) -> Result<(), Failure> {
+    let name = route.password.as_ref();
+    let Some(secret) = name.and_then(|name| store.secret(secret_named(spec, name)?.id)) else {
+        return Ok(());
+    };
+    parse_users(&secret.spec.data).map(drop).map_err(|cause| {
+        let name = &secret.spec.name;
+        Failure::invalid(format!(
+            "the route {route} cannot take its passwords from the secret {name}: {cause}"
+        ))
+    })
 }
 
 /// Fails if a request could match both routes. `holder` has the second one.

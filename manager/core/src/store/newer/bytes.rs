@@ -57,6 +57,11 @@ fn cluster() -> Object {
     });
     cluster.backup_targets.insert("shelf".into(), target());
     cluster.retention_floors = [("db".into(), Retention::default())].into();
+    cluster.route_guards = [(
+        "a.test".into(),
+        [("/api".into(), Default::default())].into(),
+    )]
+    .into();
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
@@ -153,7 +158,8 @@ fn service() -> Object {
         copies: 1,
         copy_period: Some(Duration::from_secs(10)),
     };
-    service.spec.routes = parse_routes("a.test/api:80,certificate=site").unwrap();
+    let route = "a.test/api:80,certificate=site,sticky,allow=10.0.0.0/8,password=staff";
+    service.spec.routes = parse_routes(route).unwrap();
     service.spec.promotes_itself = true;
     service.spec.failure_percent = Some(1);
     service.spec.autoscale = Autoscale {

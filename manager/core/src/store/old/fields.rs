@@ -98,6 +98,9 @@ impl Restrict for Cluster {
         if !Feature::RetentionFloors.is_in(level) {
             self.retention_floors.clear();
         }
+        if !Feature::RouteOptions.is_in(level) {
+            self.route_guards.clear();
+        }
         if !Feature::PasswordChanges.is_in(level) {
             for target in self.backup_targets.values_mut() {
                 target.former_passwords.clear();
@@ -310,6 +313,13 @@ impl Restrict for ServiceSpec {
         if !Feature::Volumes.is_in(level) {
             self.volume_affinity
                 .take_if(|chosen| *chosen == VolumeAffinity::Follow);
+        }
+        if !Feature::RouteOptions.is_in(level) {
+            for route in &mut self.routes {
+                route.is_sticky = false;
+                route.allowed.clear();
+                route.password = None;
+            }
         }
         if !Feature::ClusterImages.is_in(level) {
             self.digest_source = DigestSource::Unknown;

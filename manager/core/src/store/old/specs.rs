@@ -38,6 +38,16 @@ pub fn check_service(
     if spec.volume_affinity == Some(VolumeAffinity::Follow) {
         store.require(Feature::Volumes, "the volume affinity follow")?;
     }
+    if spec
+        .routes
+        .iter()
+        .any(|one| one.is_sticky || one.is_guarded())
+    {
+        store.require(
+            Feature::RouteOptions,
+            "a route with sticky, allow or password",
+        )?;
+    }
 
     let stored = own.map(|own| &own.spec);
     let previous = own.and_then(|own| own.previous_spec.as_deref());
