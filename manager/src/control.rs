@@ -307,18 +307,9 @@ impl Inner {
 
             retire_tokens(&state.store, &mut changes);
             revision::attribute(&state.store, &mut changes, &forwarded.author, context.now);
-            retention_floors::note(
-                &state.store,
-                &forwarded.request,
-                &forwarded.author,
-                &mut changes,
-            );
-            route_guards::note(
-                &state.store,
-                &forwarded.request,
-                &forwarded.author,
-                &mut changes,
-            );
+            let (request, author) = (&*forwarded.request, &forwarded.author);
+            retention_floors::note(&state.store, request, author, &mut changes);
+            route_guards::note(&state.store, request, author, &mut changes);
 
             // Reports can be repeated safely, and there are too many of them to remember their ids.
             let remembered = !matches!(*forwarded.request, ControlRequest::Report(_));

@@ -6,8 +6,8 @@
 mod caller;
 mod change;
 pub mod confinement;
-pub mod guards;
-mod ownership;
+mod guards;
+pub mod ownership;
 mod ports;
 mod routes;
 mod settings;

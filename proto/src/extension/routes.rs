@@ -131,7 +131,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
-                list(text, "none", subnet).map(|all| spec.routing.trusted_proxies = all)
+                list(text, "none", crate::route::parse_subnet)
+                    .map(|all| spec.routing.trusted_proxies = all)
             },
             reset: |spec| spec.routing.trusted_proxies.clear(),
         },
@@ -145,7 +146,8 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
-                list(text, "none", subnet).map(|all| spec.routing.proxy_protocol = all)
+                list(text, "none", crate::route::parse_subnet)
+                    .map(|all| spec.routing.proxy_protocol = all)
             },
             reset: |spec| spec.routing.proxy_protocol.clear(),
         },
@@ -258,10 +260,6 @@ fn word(text: &str) -> Option<String> {
 
 fn host(text: &str) -> Option<String> {
     parse_host(text).ok()
-}
-
-fn subnet(text: &str) -> Option<ipnet::IpNet> {
-    crate::route::parse_subnet(text)
 }
 
 /// Reads `none`, or one word that contains `part`.

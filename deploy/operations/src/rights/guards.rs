@@ -1,9 +1,8 @@
-//! Keeps a deployer from removing or bypassing the options `allow` and `password` of an admin.
+//! Refuses a deployer's route that is looser than an admin's guard. The nodes would enforce that guard anyway.
 
 use shoal_manager_core::network::routes::guard_of;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::StackRequest;
-use shoal_proto::route::{Route, is_below};
 use shoal_proto::spec::{SecretReference, ServiceSpec};
 
 use super::ownership::{Refusal, Verdict};
@@ -16,76 +15,29 @@ pub(super) fn check(
     file: Option<&StackRequest>,
 ) -> Verdict {
     let held = present.map_or(&[][..], |present| &present.routes);
-    let hosts = store
-        .cluster()
-        .into_iter()
-        .flat_map(|one| &one.route_guards);
-    let guards = hosts.flat_map(|(host, of_host)| of_host.iter().map(move |one| (host, one)));
-    for (host, (path, admins)) in guards {
-        let place = Route {
-            host: host.clone(),
-            path: path.clone(),
-            ..Route::default()
-        };
-        let takes_requests = |route: &&Route| {
-            if route.has_place_of(&place) {
-                true
-            } else if covers(&place, route) {
-                // An admin may have opened a part of a guarded path, or given it another guard.
-                !is_unchanged(route, held) && store.admins_guard(route).is_none()
-            } else {
-                let is_as_before = is_unchanged(route, held) && !has_place(held, &place);
-                covers(route, &place) && !is_as_before && !stays_routed(store, spec, file, &place)
-            }
-        };
+    for route in &spec.routes {
+        let mut admins = Vec::from_iter(store.admins_guard(&route.host, &route.path));
+        // A new host takes all its paths from the wildcard.
+        if let Some((_, parent)) = route.host.split_once('.')
+            && held.iter().all(|old| old.host != route.host)
+            && store.routes_of_host(&route.host).next().is_none()
+        {
+            admins.extend(
+                store
+                    .admins_guards(&format!("*.{parent}"))
+                    .map(|(_, guard)| guard),
+            );
+        }
 
-        for route in spec.routes.iter().filter(takes_requests) {
-            let guard = guard_of(spec, route, |secret| content(store, file, secret));
-            if !guard.is_as_strict_as(admins) {
-                return Err(Refusal(format!(
-                    "the route {route} would loosen the guard that an admin has set for \
-                     {host}{path}: keep its options allow and password, and the content of its secret"
-                )));
-            }
+        let guard = guard_of(spec, route, |secret| content(store, file, secret));
+        if !admins.iter().all(|admins| guard.is_as_strict_as(admins)) {
+            return Err(Refusal(format!(
+                "the route {route} would loosen a guard that an admin has set: keep its options \
+                 allow and password, and the content of its secret"
+            )));
         }
     }
     Ok(())
-}
-
-/// Returns whether `outer` would get requests of `inner`, if `inner` did not exist.
-fn covers(outer: &Route, inner: &Route) -> bool {
-    if outer.host == inner.host {
-        return is_below(&inner.path, &outer.path);
-    }
-
-    let parent = inner.host.split_once('.').map_or("", |(_, parent)| parent);
-    let overlaps = is_below(&inner.path, &outer.path) || is_below(&outer.path, &inner.path);
-    outer.host.strip_prefix("*.") == Some(parent) && overlaps
-}
-
-fn has_place(routes: &[Route], place: &Route) -> bool {
-    routes.iter().any(|route| route.has_place_of(place))
-}
-
-fn is_unchanged(route: &Route, held: &[Route]) -> bool {
-    held.iter().any(|old| {
-        old.has_place_of(route) && old.allowed == route.allowed && old.password == route.password
-    })
-}
-
-/// Returns whether a place has a route of its own after the request.
-fn stays_routed(
-    store: &Store,
-    spec: &ServiceSpec,
-    file: Option<&StackRequest>,
-    place: &Route,
-) -> bool {
-    let in_file = file.iter().flat_map(|file| &file.services);
-    let wanted = Vec::from_iter(in_file.map(|one| &one.spec).chain([spec]));
-    let stored = store.routes_of_host(&place.host).map(|(one, _)| &one.spec);
-    let others = stored.filter(|old| wanted.iter().all(|new| new.name != old.name));
-    let mut all = others.chain(wanted.iter().copied());
-    all.any(|one| has_place(&one.routes, place))
 }
 
 /// The specs of a deployment refer to secrets by name alone.
@@ -124,7 +76,15 @@ mod tests {
     fn guarded(host: &str, guard: Guard) -> Store {
         let mut store = store();
         let mut cluster = Cluster::clone(store.cluster().unwrap());
-        cluster.route_guards = [(host.into(), [("/admin".into(), guard)].into())].into();
+        cluster.route_guards = [(
+            host.into(),
+            [
+                ("/admin".into(), guard),
+                ("/admin/health".into(), Guard::default()),
+            ]
+            .into(),
+        )]
+        .into();
         apply(&mut store, &[Change::update(cluster)]);
         store
     }
@@ -145,8 +105,6 @@ mod tests {
             ("@/admin:80", false),
             ("@/admin:80,allow=10.0.0.0/8,allow=192.0.2.1", false),
             ("@/admin:80,allow=10.0.0.0/8 @/admin/users:80", false),
-            ("@:80", false),
-            ("*.shop.test:80", false),
         ] {
             let verdict = check(&store, &routed(routes), Some(&present), None);
             assert_eq!(verdict.is_ok(), is_allowed, "{routes}");
@@ -154,6 +112,17 @@ mod tests {
 
         let after_removal = check(&store, &routed("@/admin:80"), None, None);
         assert!(after_removal.is_err());
+    }
+
+    #[test]
+    fn a_new_host_keeps_the_guard_of_its_wildcard() {
+        let office = Guard {
+            allowed: vec!["10.0.0.0/8".parse().unwrap()],
+            users: None,
+        };
+        let store = guarded("*.shop.test", office);
+        assert!(check(&store, &routed("a.shop.test:80"), None, None).is_err());
+        assert!(check(&store, &routed("a.shop.test:80,allow=10.0.0.1"), None, None).is_ok());
     }
 
     #[test]

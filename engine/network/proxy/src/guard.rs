@@ -11,8 +11,8 @@ use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use shoal_proto::route::{Guard, Route};
 
-use self::login::Checker;
 pub(crate) use self::login::Login;
+use self::login::{Checker, credentials};
 use crate::request::decision::Reply;
 use crate::table::Table;
 
@@ -34,6 +34,8 @@ pub(crate) struct Guards {
     routes: HashMap<(String, String), Arc<Guarded>>,
     /// By host. They carry over to the next table.
     checkers: HashMap<String, Arc<Checker>>,
+    /// The users of all routes, by host.
+    users: HashMap<String, HashSet<String>>,
     /// The hosts with a guard that this process cannot enforce.
     closed: HashSet<String>,
 }
@@ -96,6 +98,11 @@ impl Guards {
             return;
         }
 
+        if let Some(users) = &guard.users {
+            let names = self.users.entry(route.host.clone()).or_default();
+            names.extend(users.keys().cloned());
+        }
+
         let former = || {
             before
                 .checkers
@@ -114,6 +121,16 @@ impl Guards {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.routes.is_empty()
+    }
+
+    /// Removes the login of one of the host's users, which no task may learn. After a login at `/admin`, browsers
+    /// also send it to the open routes of the host.
+    pub(crate) fn hide_login(&self, route: &Route, headers: &mut HeaderMap) {
+        if let Some(users) = self.users.get(&route.host)
+            && credentials(headers).is_some_and(|(name, _)| users.contains(&name))
+        {
+            headers.remove(AUTHORIZATION);
+        }
     }
 
     pub(crate) fn access(&self, route: &Route) -> Access {
@@ -137,8 +154,8 @@ impl Access {
         }
     }
 
-    /// Fails unless the visitor may pass. Removes the password, which the task must not learn.
-    pub(crate) fn admit(&self, head: &mut Parts, visitor: IpAddr) -> Result<(), Reply> {
+    /// Fails unless the visitor may pass.
+    pub(crate) fn admit(&self, head: &Parts, visitor: IpAddr) -> Result<(), Reply> {
         let guarded = match self {
             Self::Open => return Ok(()),
             Self::Closed => return Err(CLOSED),
@@ -151,11 +168,7 @@ impl Access {
                 Denial::Final(reply) => reply,
                 Denial::Doubtful(_) if head.extensions.get::<Unchecked>().is_some() => BUSY,
                 Denial::Doubtful(_) => NO_LOGIN,
-            })?;
-        if guarded.guard.users.is_some() {
-            head.headers.remove(AUTHORIZATION);
-        }
-        Ok(())
+            })
     }
 }
 

@@ -125,7 +125,10 @@ fn route(connection: &Arc<Connection>, request: Request<Received>) -> Result<Rou
         if let Some(line) = &mut line {
             line.service = Some(destination.service_name.clone());
         }
-        destination.access.admit(&mut head, origin.visitor)?;
+        destination.access.admit(&head, origin.visitor)?;
+        routing
+            .guards
+            .hide_login(&destination.route, &mut head.headers);
         let open = Arc::new(connection.open_request(origin)?);
         let has_unknown_length = !body.is_end_stream() && body.size_hint().exact().is_none();
         let client = &connection.address_text;

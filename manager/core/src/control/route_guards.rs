@@ -2,20 +2,22 @@
 //!
 //! ## Design notes
 //! A deployer can replace a secret, and can remove a service and create it again. So the cluster stores each guard by
-//! its host and path, with the hashes of its passwords. As with the floors of retentions, the leader plans a request
+//! its host and path, with the hashes of its passwords. It holds for all below that path, so an open route there is
+//! stored, too, if the admin wrote it or it was there first. As with the floors of retentions, the leader plans a request
 //! first, and then adds the guards to its changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, Service};
+use shoal_proto::route::is_below;
 use shoal_proto::spec::{SecretReference, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
-use crate::data::retention_floors::is_admin;
 use crate::network::routes::guard_of;
-use crate::services::revision::is_same;
+use crate::services::revision::{is_admin, is_same};
 use crate::store::Store;
 use crate::store::change::{Change, Object};
 
@@ -30,27 +32,48 @@ pub fn note(store: &Store, request: &ControlRequest, author: &str, changes: &mut
     let replaced = chosen
         .iter()
         .filter_map(|spec| store.service_by_name(&spec.name));
-    let former = replaced.chain(removed(store, request)).map(|one| &one.spec);
-    let lifted = former.chain(chosen.iter().copied());
-    let lifted = Vec::from_iter(lifted.flat_map(|spec| &spec.routes));
+    let former = Vec::from_iter(replaced.chain(removed(store, request)));
+    let specs = former
+        .iter()
+        .map(|one| &one.spec)
+        .chain(chosen.iter().copied());
+    let lifted = Vec::from_iter(specs.flat_map(|spec| &spec.routes));
     if lifted.is_empty() {
         return;
     }
 
     let mut guards = cluster.route_guards.clone();
-    for route in lifted {
+    for route in &lifted {
         if let Some(of_host) = guards.get_mut(&route.host) {
             of_host.remove(&route.path);
         }
     }
-    for spec in chosen {
-        for route in spec.routes.iter().filter(|route| route.is_guarded()) {
+
+    let mut written = Vec::from_iter(
+        chosen
+            .iter()
+            .flat_map(|spec| spec.routes.iter().map(move |route| (*spec, route))),
+    );
+    written.sort_by_key(|(_, route)| &route.path);
+    let hosts = BTreeSet::from_iter(lifted.iter().map(|route| &route.host));
+    let others = hosts
+        .into_iter()
+        .flat_map(|host| store.routes_of_host(host))
+        .filter(|(service, route)| {
+            former.iter().all(|one| one.id != service.id)
+                && store.admins_guard(&route.host, &route.path).is_none()
+        });
+    let others = others.map(|(service, route)| (false, (&service.spec, route)));
+    for (is_written, (spec, route)) in written.into_iter().map(|one| (true, one)).chain(others) {
+        let of_host = guards.entry(route.host.clone()).or_default();
+        if is_written && route.is_guarded()
+            || of_host.keys().any(|path| is_below(&route.path, path))
+        {
             let guard = guard_of(spec, route, |secret| content(store, changes, secret));
-            let of_host = guards.entry(route.host.clone()).or_default();
             of_host.insert(route.path.clone(), guard);
         }
     }
-    guards.retain(|_, of_host| !of_host.is_empty());
+    guards.retain(|_, of_host| of_host.values().any(|guard| !guard.is_open()));
     if guards == cluster.route_guards {
         return;
     }

@@ -7,10 +7,10 @@
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Cluster, UserRole};
+use shoal_proto::object::Cluster;
 use shoal_proto::spec::ServiceSpec;
 
-use crate::services::revision::is_same;
+use crate::services::revision::{is_admin, is_same};
 use crate::services::stack::with_protection;
 use crate::store::Store;
 use crate::store::change::{Change, Object};
@@ -37,12 +37,6 @@ pub fn note(store: &Store, request: &ControlRequest, author: &str, changes: &mut
         };
     }
     changes.push(Change::update(next));
-}
-
-/// Only the names of users have no colon, and all other callers have the rights of an admin.
-pub(crate) fn is_admin(cluster: &Cluster, author: &str) -> bool {
-    let mut users = cluster.users.iter().map(|user| &user.spec);
-    author.contains(':') || users.any(|user| user.name == author && user.role == UserRole::Admin)
 }
 
 /// Returns the specs whose retention the sender has chosen. An update of something else only passes the retention on.
@@ -86,6 +80,7 @@ mod tests {
     use shoal_proto::backup::Retention;
     use shoal_proto::control::StackRequest;
     use shoal_proto::object::User;
+    use shoal_proto::object::UserRole;
     use shoal_proto::stack::StackService;
 
     use super::*;

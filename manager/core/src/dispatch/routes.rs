@@ -11,7 +11,7 @@ use shoal_proto::route::{CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Rout
 use shoal_proto::spec::{Availability, ServiceSpec};
 
 use super::Items;
-use crate::network::routes::{enforced_guard, has_guard, presented, serves};
+use crate::network::routes::{enforced_guard, enforced_routes, has_guard, presented, serves};
 use crate::slot::direction::is_unfinished;
 use crate::store::change::Object;
 use crate::store::{Event, Store};
@@ -57,7 +57,8 @@ fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
         return None;
     }
 
-    let mut routes = service.spec.routes.clone();
+    let mut routes = enforced_routes(store, &service.spec);
+    let former_ports = former_ports(store, service, &routes);
     let mut gates = BTreeMap::new();
     for (index, route) in routes.iter_mut().enumerate() {
         if has_guard(store, &route.host) {
@@ -72,7 +73,7 @@ fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
         service: id,
         name: service.spec.name.clone(),
         routes,
-        former_ports: former_ports(store, service),
+        former_ports,
         gates,
         is_starting: !tasks().any(|task| task.is_serving())
             && tasks().any(|task| task.is_runnable() && task.is_on_node()),
@@ -89,12 +90,11 @@ fn forget_passwords(item: &mut AssignmentItem) {
 }
 
 /// Returns the ports of the tasks that an update or a rollback with other ports has not reached.
-fn former_ports(store: &Store, service: &Service) -> BTreeMap<TaskId, Vec<u16>> {
+fn former_ports(store: &Store, service: &Service, routes: &[Route]) -> BTreeMap<TaskId, Vec<u16>> {
     if service.proven.is_none() && !is_unfinished(service) {
         return BTreeMap::new();
     }
 
-    let routes = &service.spec.routes;
     let ports_in = |spec: &ServiceSpec| {
         let former = |route: &Route| {
             let found = spec.routes.iter().find(|old| old.has_place_of(route));
@@ -180,7 +180,7 @@ impl<'a> Changes<'a> {
             services.extend(new.routed_services().map(|service| service.id));
         }
         for host in &hosts {
-            if has_guard(old, host) != has_guard(new, host) {
+            if has_guard(old, host) || has_guard(new, host) {
                 services.extend(new.routes_of_host(host).map(|(service, _)| service.id));
             }
         }

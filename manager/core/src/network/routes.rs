@@ -9,7 +9,7 @@ use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Secret, Service};
 use shoal_proto::route::{
-    Guard, HTTP_PORT, HTTPS_PORT, OwnCertificate, Route, is_local, parse_users,
+    Guard, HTTP_PORT, HTTPS_PORT, OwnCertificate, Route, is_below, is_local, parse_users,
 };
 use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
 use shoal_proto::text::mend_pem;
@@ -107,7 +107,7 @@ pub fn enforced_guard(store: &Store, spec: &ServiceSpec, route: &Route) -> Guard
     let own = guard_of(spec, route, |one| {
         Some(&store.secret(one.id)?.spec.data[..])
     });
-    match store.admins_guard(route) {
+    match store.admins_guard(&route.host, &route.path) {
         Some(admins) if !own.is_as_strict_as(admins) => admins.clone(),
         _ => own,
     }
@@ -116,7 +116,36 @@ pub fn enforced_guard(store: &Store, spec: &ServiceSpec, route: &Route) -> Guard
 /// Returns whether the nodes enforce a guard on any path of a host.
 pub fn has_guard(store: &Store, host: &str) -> bool {
     let mut routes = store.routes_of_host(host).map(|(_, route)| route);
-    routes.any(|route| route.is_guarded() || store.admins_guard(route).is_some())
+    store.admins_guards(host).next().is_some() || routes.any(Route::is_guarded)
+}
+
+/// Returns the routes that the nodes serve for a service. If a deployer has removed the route of an admin's guard, its
+/// requests would fall to a shorter route. So that one gets a copy at the guard's path.
+pub fn enforced_routes(store: &Store, spec: &ServiceSpec) -> Vec<Route> {
+    let mut routes = spec.routes.clone();
+    for route in &spec.routes {
+        let of_host = || {
+            store
+                .routes_of_host(&route.host)
+                .map(|(_, one)| one)
+                .filter(|one| one.host == route.host)
+        };
+        for (path, _) in store
+            .admins_guards(&route.host)
+            .filter(|(_, guard)| !guard.is_open())
+        {
+            let above = of_host().filter(|one| is_below(path, &one.path));
+            if above.max_by_key(|one| one.path.len()) == Some(route) && route.path != *path {
+                routes.push(Route {
+                    path: path.clone(),
+                    strips_prefix: false,
+                    redirected: Vec::new(),
+                    ..route.clone()
+                });
+            }
+        }
+    }
+    routes
 }
 
 /// Returns the secret that an option of a route names. A stack gives its secrets longer names, but keeps their targets.

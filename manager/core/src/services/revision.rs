@@ -22,8 +22,8 @@ use crate::slot::direction::{
     IN_PROGRESS, canaries, changes_tasks, has_failed, is_unfinished, wanted_canaries,
 };
 use crate::store::Store;
-pub use author::attribute;
 pub(crate) use author::attribute_service;
+pub use author::{attribute, is_admin};
 pub(crate) use blame::blame;
 pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};

@@ -6,7 +6,7 @@ use imbl::OrdSet;
 use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{CertificateId, ServiceId};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Guard, Route, RoutingSpec};
+use shoal_proto::route::{Guard, Route, RoutingSpec, is_below};
 
 use super::Store;
 
@@ -73,10 +73,18 @@ impl Store {
             .filter(move |(_, route)| route.hosts().any(|own| own == host))
     }
 
-    /// Returns the guard that an admin has given to the host and the path of a route.
-    pub fn admins_guard(&self, route: &Route) -> Option<&Guard> {
-        let of_host = self.cluster()?.route_guards.get(&route.host)?;
-        of_host.get(&route.path)
+    /// Returns the guards that admins have given to the paths of a host. A path comes before those below it.
+    pub fn admins_guards(&self, host: &str) -> impl Iterator<Item = (&String, &Guard)> + use<'_> {
+        let of_host = self.cluster().and_then(|one| one.route_guards.get(host));
+        of_host.into_iter().flatten()
+    }
+
+    /// Returns the guard that an admin has given to a path, or else to the nearest one above it.
+    pub fn admins_guard(&self, host: &str, path: &str) -> Option<&Guard> {
+        let above = self
+            .admins_guards(host)
+            .filter(|(own, _)| is_below(path, own));
+        above.last().map(|(_, guard)| guard)
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {

@@ -59,6 +59,20 @@ pub(crate) struct Login {
     key: Option<[u8; 32]>,
 }
 
+/// Returns the name and the password in a request.
+pub(super) fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+    let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = header.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") || header.len() > MAX_HEADER_BYTES {
+        return None;
+    }
+
+    let decoded = STANDARD.decode(encoded.trim()).ok()?;
+    let mut parts = decoded.splitn(2, |byte| *byte == b':');
+    let name = String::from_utf8_lossy(parts.next()?).into_owned();
+    Some((name, parts.next()?.to_vec()))
+}
+
 impl Login {
     /// Returns `None` if the request has no name and password.
     pub(super) fn read(
@@ -67,24 +81,14 @@ impl Login {
         checker: &Arc<Checker>,
         visitor: IpAddr,
     ) -> Option<Self> {
-        let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, encoded) = header.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("basic") || header.len() > MAX_HEADER_BYTES {
-            return None;
-        }
-
-        let decoded = STANDARD.decode(encoded.trim()).ok()?;
-        let mut parts = decoded.splitn(2, |byte| *byte == b':');
-        let known = str::from_utf8(parts.next()?)
-            .ok()
-            .and_then(|name| users.get(name));
-        let password = parts.next()?;
+        let (name, password) = credentials(headers)?;
+        let known = users.get(&name);
         let hash = &known.or_else(|| users.values().next())?.0;
-        let digest = Sha256::new().chain_update(hash).chain_update(password);
+        let digest = Sha256::new().chain_update(hash).chain_update(&password);
         Some(Self {
             checker: Arc::clone(checker),
             visitor,
-            password: password.to_vec(),
+            password,
             hash: hash.clone(),
             key: known.map(|_| digest.finalize().into()),
         })

@@ -95,6 +95,17 @@ async fn only_the_present_password_passes_and_the_task_does_not_see_it() {
 }
 
 #[tokio::test]
+async fn an_open_route_gets_only_the_logins_of_other_users() {
+    let task = Task::start().await;
+    let routes = "http://a.test:1 http://a.test/admin:1,password=staff";
+    let node = Node::start(guarded(routes, task.port, "secret"));
+    for (user, is_passed) in [("ann:secret", false), ("bob:own", true)] {
+        let answer = rest(send(&node, "a.test/", &login(user)).await).await;
+        assert_eq!(answer.contains("authorization"), is_passed, "{answer}");
+    }
+}
+
+#[tokio::test]
 async fn slow_checks_are_bounded_and_delay_no_other_host() {
     let task = Task::start().await;
     let routes = "http://slow.test:1,password=staff http://b.test:1,password=staff";

@@ -112,7 +112,8 @@ fn the_guard_of_an_admin_holds_until_an_admin_lifts_it() {
         (DEPLOYER, "allow=10.1.0.0/16", "[10.1.0.0/16]"),
         // The rights refuse this request, but an automatic rollback can have the same result.
         (DEPLOYER, "", "[10.0.0.0/8]"),
-        (ADMIN, "sticky", "[]"),
+        ("node:manager", "sticky", "[10.0.0.0/8]"),
+        (ADMIN, "", "[]"),
         (ADMIN, "allow=10.0.0.0/8", "[10.0.0.0/8]"),
     ] {
         let web = write(&mut world, author, &format!("a.test:80,{options}"));
@@ -131,6 +132,34 @@ fn the_guard_of_an_admin_holds_until_an_admin_lifts_it() {
         let guards = &world.store.cluster().unwrap().route_guards;
         assert_eq!(guards.contains_key("a.test"), is_kept);
     }
+}
+
+#[test]
+fn the_guard_of_an_admin_covers_its_path_whichever_routes_remain() {
+    let mut world = cluster(1);
+    let web = write(&mut world, DEPLOYER, "a.test:80 a.test/admin/health:80");
+    let gates = |world: &World| {
+        let gates = record(world, web).gates.into_values();
+        Vec::from_iter(gates.map(|gate| format!("{} {:?}", gate.path, gate.guard.allowed)))
+            .join(";")
+    };
+    let spec = routed("admin", "a.test/admin:80,allow=10.0.0.0/8");
+    send(
+        &mut world,
+        ADMIN,
+        &ControlRequest::CreateService(Box::new(spec)),
+    );
+    assert_eq!(gates(&world), " [];/admin/health []");
+
+    let admin = world.store.service_by_name("admin").unwrap().id;
+    send(&mut world, DEPLOYER, &ControlRequest::RemoveService(admin));
+    assert_eq!(gates(&world), " [];/admin/health [];/admin [10.0.0.0/8]");
+
+    write(&mut world, DEPLOYER, "a.test/admin/users:80");
+    assert_eq!(gates(&world), "/admin/users [10.0.0.0/8]");
+
+    write(&mut world, ADMIN, "a.test/admin:80");
+    assert!(world.store.cluster().unwrap().route_guards.is_empty());
 }
 
 #[test]

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::Service;
+use shoal_proto::object::{Cluster, Service, UserRole};
 use shoal_proto::rollout::Revision;
 use shoal_proto::time::Timestamp;
 
@@ -15,6 +15,14 @@ use crate::store::change::{Change, Object};
 
 /// The author of an automatic rollback. The audit has the same name for the managers.
 pub(super) const MANAGERS: &str = "node:manager";
+
+/// Returns whether an admin has sent a request. Only the names of users have no colon, and all other callers have the
+/// rights of an admin. The managers choose nothing: a deployer can bring about their rollbacks.
+pub fn is_admin(cluster: &Cluster, author: &str) -> bool {
+    let mut users = cluster.users.iter().map(|user| &user.spec);
+    author.contains(':') && author != MANAGERS
+        || users.any(|user| user.name == author && user.role == UserRole::Admin)
+}
 
 /// Names the author in the revisions that the changes of a request make. An empty name changes nothing.
 pub fn attribute(store: &Store, changes: &mut [Change], author: &str, now: Timestamp) {

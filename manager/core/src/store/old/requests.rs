@@ -10,6 +10,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::HOLD_LEVEL;
 use shoal_proto::level::Feature;
+use shoal_proto::problem::ProblemRequest;
 
 use self::Need::{Named, Worded};
 use crate::store::Store;
@@ -59,6 +60,7 @@ pub const VOLUMES: Need = Named(Feature::Volumes, "managing the volumes of all n
 
 pub const IMPORTS: Need = Named(Feature::EndedTasks, "the import of ended tasks");
 pub const PASSWORDS: Need = Named(Feature::PasswordChanges, "changing a target's password");
+const NEW_PROBLEMS: Need = Named(Feature::Upkeep, "muting this kind of problem");
 const SITES: Need = Named(Feature::SiteFailures, "judging a site");
 pub const SOUNDNESS: Need = Named(Feature::SoundBackups, "this command about backups");
 
@@ -87,6 +89,9 @@ fn needs_of(request: &ControlRequest) -> &'static [Need] {
         R::Backups(_) => &[BACKUPS],
         R::JudgeCanaries(_) | R::Autoscale { .. } => &[DECISIONS],
         R::JudgeSite { .. } => &[SITES],
+        R::Problems(ProblemRequest::Mute { problem, .. }) if problem.kind.is_of_level_5() => {
+            &[PROBLEMS, NEW_PROBLEMS]
+        }
         R::Problems(_) => &[PROBLEMS],
         R::Receivers(_) => &[RECEIVERS],
         R::Certificates(_) => &[ROUTES],

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use shoal_proto::backup::Hidden;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::problem::{Kind, ProblemRequest};
+use shoal_proto::problem::{Kind, Problem, ProblemRequest};
 use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
 
 use super::*;
@@ -319,5 +319,28 @@ proptest! {
                 prop_assert_eq!(is_open(&world, node), is_full);
             }
         }
+    }
+}
+
+#[test]
+fn a_kind_that_older_managers_cannot_decode_is_muted_only_at_level_5() {
+    for (level, kind, is_accepted) in [
+        (4, Kind::Replicas, true),
+        (4, Kind::Requests, false),
+        (5, Kind::Requests, true),
+    ] {
+        let mut world = World::with_level(1, level);
+        let problem = Problem {
+            kind,
+            name: "web".into(),
+            ..Problem::default()
+        };
+        let until = world.now.after(Duration::from_secs(60));
+        let mute = ControlRequest::Problems(ProblemRequest::Mute { problem, until });
+        assert_eq!(
+            world.request(mute).is_ok(),
+            is_accepted,
+            "{kind:?} at {level}"
+        );
     }
 }
