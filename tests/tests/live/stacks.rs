@@ -178,9 +178,7 @@ fn a_deployers_stack_is_cured_in_its_file_and_lifted_settings_are_named() -> any
                 serde_json::from_str(&lab.own_cli("m1", "doctor --format json")?.out)?;
             let findings = report["Findings"].as_array().context("no list")?.iter();
             pieces = findings
-                .filter(|one| {
-                    one["Check"] != "boot-volume" && one["Check"] != "service-reservation"
-                })
+                .filter(|one| one["Check"] != "boot-volume")
                 .filter_map(|one| one["FileCure"].as_str().map(str::to_owned))
                 .collect();
             ensure!(pieces.len() == count, "{report}");
