@@ -220,16 +220,14 @@ fn join(
 }
 
 fn task_path(uri: &Uri, route: &Route) -> Result<PathAndQuery, http::Error> {
-    let stripped = if route.strips_prefix {
-        &route.path[..]
-    } else {
-        ""
-    };
     let whole = uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let rest = whole.strip_prefix(stripped).unwrap_or(whole);
+    let rest = match route.strips_prefix {
+        true => whole.strip_prefix(&route.path[..]).unwrap_or(whole),
+        false => whole,
+    };
     Ok(match uri.path_and_query() {
         _ if !rest.starts_with('/') => format!("/{rest}").try_into()?,
-        Some(unchanged) if stripped.is_empty() => unchanged.clone(),
+        Some(unchanged) if rest.len() == whole.len() => unchanged.clone(),
         _ => rest.try_into()?,
     })
 }
