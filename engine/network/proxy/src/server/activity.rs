@@ -57,6 +57,10 @@ impl Activity {
         self.last.set(now);
     }
 
+    pub(super) fn open_requests(&self) -> usize {
+        self.open_requests.load(Relaxed)
+    }
+
     pub(super) fn open(&self) {
         self.open_requests.fetch_add(1, Relaxed);
     }

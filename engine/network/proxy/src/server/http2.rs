@@ -18,9 +18,10 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::{pending, poll};
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::header::DATE;
@@ -97,7 +98,7 @@ async fn serve(client: Arc<Connection>, stream: Paced, signals: Arc<Signals>) ->
 
     // A window cannot be taken back, so the permit stays until the connection ends.
     let mut wide = None;
-    poll_fn(|context| {
+    loop {
         if signals.must_close.swap(false, Relaxed) {
             session.graceful_shutdown();
         }
@@ -105,15 +106,36 @@ async fn serve(client: Arc<Connection>, stream: Paced, signals: Arc<Signals>) ->
             wide = widen(&mut session, &client);
         }
 
-        while let Some(Ok((request, responder))) = ready!(session.poll_accept(context)) {
+        while let Poll::Ready(accepted) = poll!(poll_fn(|context| session.poll_accept(context))) {
+            let (request, responder) = accepted?.ok()?;
             let (head, body) = request.into_parts();
             let body = Received::Http2(Inflow::new(body, &head.headers, &signals));
             let answer = handle(Arc::clone(&client), http::Request::from_parts(head, body));
             tokio::spawn(respond(answer, responder));
         }
-        Poll::Ready(Some(()))
-    })
-    .await
+
+        // h2 has the waker now.
+        pending!();
+        if client.activity.open_requests() > 1 {
+            let_answers_gather().await;
+        }
+    }
+}
+
+/// A write costs more than the rest of a small answer. So the answers that have just arrived get
+/// their turns first, and share one write. Nothing waits for an answer that has not arrived.
+async fn let_answers_gather() {
+    // The worker looks at its sockets.
+    tokio::task::yield_now().await;
+    // The connections to the tasks pass the answers to their streams, and those to h2.
+    for _ in 0..2 {
+        poll_fn(|context| {
+            context.waker().wake_by_ref();
+            Poll::Ready(())
+        })
+        .await;
+        pending!();
+    }
 }
 
 fn widen(session: &mut Session, client: &Connection) -> Option<Permit> {
