@@ -13,7 +13,7 @@ use shoal_tests::wait::until;
 use crate::figures::median;
 
 const REQUESTS: u32 = 40_000;
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 11;
 const IDLE_CONNECTIONS: u32 = 10_000;
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -29,7 +29,7 @@ http {
     listen 8443 ssl http2; ssl_protocols TLSv1.3; ssl_certificate DIR/chain.pem; ssl_certificate_key DIR/key.pem;
     location / {
       proxy_pass http://task; proxy_http_version 1.1; proxy_set_header Connection '';
-      proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host;
+      proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Real-IP $remote_addr;
       proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
     }
   }
@@ -175,12 +175,15 @@ fn compare(lab: &Lab, what: &str, flags: &str, sides: [(u32, u16); 3]) -> anyhow
         }
     }
 
+    // The speed of the processors drifts, so only the sides of one round are compared.
+    let [by_nginx, by_traefik] = [&rates[1], &rates[2]].map(|peer| {
+        let pairs = rates[0].iter().zip(peer);
+        median(pairs.map(|(ours, theirs)| ours / theirs).collect())
+    });
     let [ours, nginx, traefik] = rates.map(median);
     println!(
-        "{what:<32} {ours:>6.0} requests a processor second   nginx {nginx:>6.0} ({:.2}x)   \
-         Traefik {traefik:>6.0} ({:.1}x)",
-        ours / nginx,
-        ours / traefik
+        "{what:<32} {ours:>6.0} requests a processor second   nginx {nginx:>6.0} ({by_nginx:.2}x)   \
+         Traefik {traefik:>6.0} ({by_traefik:.1}x)"
     );
     Ok(())
 }
