@@ -1,6 +1,8 @@
 //! A sticky route keeps the sessions of socket.io, on every node and while its service is scaled.
 
-use anyhow::Context;
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
 use shoal_tests::command::{run, run_with_input};
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::servers;
@@ -32,9 +34,15 @@ fn thirty_sessions_of_socket_io_outlast_scaling() -> anyhow::Result<()> {
     let addresses = [lab.address("m1")?, lab.address("w1")?];
     for address in &addresses {
         let url = format!("http://{address}/socket.io/?EIO=4&transport=polling");
-        until(40, &format!("{address} serves the route"), || {
-            let line = ["-fsS", "-m5", "--noproxy", "*", "-HHost:chat.test", &url];
-            run("curl", &line)?.ok().map(drop)
+        // A task runs before it listens. Until then, all sessions would go to the others.
+        let mut cookies = BTreeSet::new();
+        until(60, &format!("{address} reaches all tasks"), || {
+            let line = ["-fsSi", "-m5", "--noproxy", "*", "-HHost:chat.test", &url];
+            let answer = run("curl", &line)?.ok()?;
+            let cookie = answer.lines().find(|line| line.contains(" shoal-"));
+            cookies.insert(cookie.context("no cookie")?.to_owned());
+            ensure!(cookies.len() == 3, "only these have answered: {cookies:?}");
+            Ok(())
         })?;
     }
 

@@ -93,7 +93,7 @@ impl Site {
 
 #[test]
 fn a_balancer_names_its_visitors_and_learns_of_a_node_that_is_cut_off() -> anyhow::Result<()> {
-    let site = Site::up("routes-edge", 1, 1)?;
+    let site = Site::up("routes-balancer", 1, 1)?;
     let lab = &site.lab;
     lab.load_image(&["m1"])?;
     let flags = "--init --constraint node.hostname==m1 -l shoal.route=shop.test:80";
