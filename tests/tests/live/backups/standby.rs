@@ -103,14 +103,21 @@ fn a_task_thaws_at_the_limit_even_if_its_daemon_hangs_or_dies() -> anyhow::Resul
     for signal in ["STOP", "KILL"] {
         let daemon = lab.daemon("w1")?.to_string();
         let words = ["-H", &lab.socket("m1"), "backup", "run", "shop_db"];
-        let mut client = Process(command(&binary(), &words).spawn()?);
-        while !is_frozen()? {
-            ensure!(
-                client.0.try_wait()?.is_none(),
-                "the run has ended without a freeze"
-            );
-            std::thread::yield_now();
-        }
+        // After its stop, the node can be ready before the manager reaches it again.
+        let mut running = None;
+        until(30, "a run freezes the task", || {
+            let mut client = Process(command(&binary(), &words).spawn()?);
+            while !is_frozen()? {
+                ensure!(
+                    client.0.try_wait()?.is_none(),
+                    "the run has ended without a freeze"
+                );
+                std::thread::yield_now();
+            }
+            running = Some(client);
+            Ok(())
+        })?;
+        let mut client = running.context("no run")?;
         nix::sys::signal::kill(
             nix::unistd::Pid::from_raw(daemon.parse()?),
             format!("SIG{signal}").parse::<nix::sys::signal::Signal>()?,
