@@ -56,7 +56,7 @@ pub(crate) fn main(arguments: &[OsString]) -> i32 {
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            shoal_cli::output::note(format!("shoal: cannot start: {error}"));
+            shoal_render::output::note(format!("shoal: cannot start: {error}"));
             return 1;
         }
     };

@@ -17,12 +17,14 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{Labels, Volume, from_slice};
-use shoal_cli::client::{Client, Endpoint, is_not_found};
-use shoal_cli::{copy_image, create_image, output};
+use shoal_cli::create_image;
+use shoal_client::{Client, Endpoint, is_not_found};
 use shoal_copier::{Control, Pass, Target, mirror};
 use shoal_engine_sys::fs::{Directory, replace_file};
+use shoal_fleet::import::images::copy_image;
 use shoal_provision::import::{Container, Journal, SECRET_READER};
 use shoal_provision::layout::SOCKET;
+use shoal_render::output;
 
 use crate::daemon::lost_defaults;
 

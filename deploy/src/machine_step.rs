@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use shoal_cli::output;
 use shoal_provision::layout::{
     FOLDER, GROUP, GUARD, GUARD_SETTINGS, NEW_PACKAGE, NEW_PROGRAM, OLD_PACKAGE, OLD_PROGRAM,
     PROGRAM, PROGRAM_LOCK,
 };
 use shoal_provision::upgrade::{GUARD_SCRIPT, Marker};
+use shoal_render::output;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

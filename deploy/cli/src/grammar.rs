@@ -1,34 +1,33 @@
 //! The top-level commands and the text of `shoal --help`.
 
 use clap::{Command, Parser, Subcommand};
+use shoal_client::Scope;
 
-use super::advisory::AdvisoryArgs;
-use super::audit::AuditArgs;
-use super::builder::BuilderArgs;
-use super::checkpoint::CheckpointArgs;
-use super::client::Scope;
-use super::compose::ComposeArgs;
-use super::container::{
+use crate::commands::advisory::AdvisoryArgs;
+use crate::commands::audit::AuditArgs;
+use crate::commands::builder::BuilderArgs;
+use crate::commands::checkpoint::CheckpointArgs;
+use crate::commands::compose::ComposeArgs;
+use crate::commands::container::{
     ContainerArgs, ContainerCommand, copy, exec, files, lifecycle, list, run, stats, view,
 };
-use super::context::Context;
-use super::contexts::ContextArgs;
-use super::dashboard::DashboardArgs;
-use super::doctor::{DoctorArgs, ExamineMachine};
-use super::host::{HostFlags, config_folder};
-use super::image_build::BuildArgs;
-use super::machine::MachineArgs;
-use super::notify::NotifyArgs;
-use super::payload::{Kind, PayloadArgs};
-use super::problems::ProblemsArgs;
-use super::refused::{self, RefusedArgs};
-use super::route::RouteArgs;
-use super::stack::StackArgs;
-use super::user::UserArgs;
-use super::{
+use crate::commands::contexts::ContextArgs;
+use crate::commands::dashboard::DashboardArgs;
+use crate::commands::doctor::{DoctorArgs, ExamineMachine};
+use crate::commands::image_build::BuildArgs;
+use crate::commands::machine::MachineArgs;
+use crate::commands::notify::NotifyArgs;
+use crate::commands::payload::{Kind, PayloadArgs};
+use crate::commands::problems::ProblemsArgs;
+use crate::commands::refused::{self, RefusedArgs};
+use crate::commands::route::RouteArgs;
+use crate::commands::stack::StackArgs;
+use crate::commands::user::UserArgs;
+use crate::commands::{
     backup, completion, image, login, logout, manifest, manual, network, node, service, swarm,
     system, volume,
 };
+use crate::parse::host::{HostFlags, config_folder};
 
 /// A container platform: run containers on one machine and services on a cluster
 #[derive(Debug, Parser)]
@@ -169,7 +168,7 @@ impl Cli {
             command => command,
         };
 
-        let context = &Context::with_scope(&self.host, &folder, scope)?;
+        let context = &self.host.context(&folder, scope)?;
         match command {
             TopCommand::Advisory(args) => args.run(context).await,
             TopCommand::Audit(args) => args.run(context).await,

@@ -3,12 +3,12 @@
 //!
 //! Where to begin:
 //! - `grammar.rs` lists the commands. A command is a clap struct with a `run` method, in the file
-//!   named after the command: `shoal volume` is `volume.rs`, `shoal service create` is
-//!   `service/create.rs`.
-//! - `service/create.rs` is a typical command: it declares the flags, builds the body of the
+//!   named after the command: `shoal volume` is `commands/volume.rs`.
+//! - `commands/service/create.rs` is a typical command: it declares the flags, builds the body of the
 //!   request in a pure function, sends the request and prints the result.
-//! - `host.rs` selects the daemon, `client.rs` speaks HTTP with it, `context.rs` fetches objects,
-//!   `listing.rs` prints tables, and `parse/` holds the parsers of flag values.
+//! - `parse/` holds shared flags and the parsers of their values. `parse/host.rs` selects the daemon.
+//! - Three crates beside this one do the rest: `client` speaks HTTP with the daemon, `render` prints,
+//!   and `fleet` works on machines through ssh.
 //! - clap prints the doc comments of the structs and their fields as the text of `--help`.
 //!
 //! ## Design notes
@@ -16,78 +16,28 @@
 //! - Commands decode responses into the types of `shoal_api_types`. Absent and `null` members read
 //!   as empty, so a command works with older and newer daemons, and with dockerd. Unknown members
 //!   survive, because `inspect` prints the JSON itself and an update goes through a `Document`.
-//! - The commands for containers and images read JSON by path ([`look`]). New commands must not.
+//! - The commands for containers and images read JSON by path (`shoal_client::look`). New commands must not.
 //! - Exit codes are docker's: 125 for a usage error, 1 for an unknown command.
 
-mod advisory;
-mod archive_file;
-pub(crate) mod attach;
-mod audit;
-mod backup;
-mod builder;
-pub(crate) mod checkpoint;
-pub mod client;
-mod completion;
-mod compose;
-pub(crate) mod container;
-pub(crate) mod context;
-mod contexts;
-mod credentials;
-mod dashboard;
-mod doctor;
-mod each;
-pub mod exit;
-mod flags;
+#[cfg(test)]
+mod columns;
+mod commands;
 mod grammar;
-mod host;
-pub(crate) mod human;
-mod image;
-mod image_build;
-pub mod listing;
-mod login;
-mod logout;
-pub mod look;
-mod machine;
-mod manifest;
-mod manual;
-mod network;
-mod node;
-mod notify;
-mod order;
-pub mod output;
 mod parse;
-mod payload;
-mod problems;
-mod project;
-mod proxies;
-mod refresh;
-mod refused;
-mod route;
-mod scan;
-mod service;
-mod settings;
-mod stack;
-mod swarm;
-mod system;
-pub(crate) mod table;
-pub(crate) mod tasks;
-pub(crate) mod terminal;
 #[cfg(test)]
 mod testing;
-mod user;
-mod user_template;
-mod volume;
 
 use std::ffi::OsString;
-use std::io::BufRead as _;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use shoal_render::exit::Exit;
+use shoal_render::output;
 
-pub use doctor::ExamineMachine;
-use exit::Exit;
+pub use commands::doctor::ExamineMachine;
+pub use commands::swarm::import::create_image;
 use grammar::Cli;
-pub use swarm::import::images::{copy_image, create_image};
+use parse::flags;
 
 /// Exit code of a usage error. Docker uses the same code.
 const USAGE: i32 = 125;
@@ -161,7 +111,7 @@ impl Grammar {
 
     /// Runs a command of this crate and returns the exit code of the process.
     pub async fn run(self, matches: &ArgMatches) -> i32 {
-        let scope = client::Scope::of(matches);
+        let scope = parse::scope::of(matches);
         match Cli::from_arg_matches(matches) {
             Ok(cli) => exit_code(cli.run(self.command(), scope, self.examine).await),
             Err(error) => print(&error),
@@ -216,22 +166,6 @@ fn help_asked(arguments: &[OsString]) -> Option<Vec<OsString>> {
         }
         _ => None,
     }
-}
-
-/// Prints `warning` and asks for confirmation. Returns whether the user answered `y`.
-pub(crate) fn confirm(warning: &str) -> anyhow::Result<bool> {
-    confirm_text(&format!("WARNING! {warning}\n"))
-}
-
-/// Prints `warning` without the prefix `WARNING!` and asks for confirmation. Returns whether the
-/// user answered `y`.
-pub(crate) fn confirm_text(warning: &str) -> anyhow::Result<bool> {
-    output::text(format!(
-        "{warning}Are you sure you want to continue? [y/N] "
-    ))?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    Ok(answer.trim().eq_ignore_ascii_case("y"))
 }
 
 #[cfg(test)]

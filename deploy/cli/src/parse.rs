@@ -1,11 +1,15 @@
-//! Parsers for the values of flags. A parser returns the value or an error message that states the
+//! Flags that commands share, and parsers for the values of flags. A parser returns the value or an error message that states the
 //! expected format.
 
+pub(crate) mod flags;
+pub(crate) mod host;
 pub(crate) mod limit;
 pub(crate) mod mount;
 pub(crate) mod optional;
 pub(crate) mod pair;
 pub(crate) mod port;
+pub(crate) mod scope;
+pub(crate) mod settings;
 pub(crate) mod size;
 pub(crate) mod time;
 pub(crate) mod volume;

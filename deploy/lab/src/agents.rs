@@ -10,9 +10,9 @@ use super::cluster::{PORT, wait_for_tokens};
 use super::daemon::client;
 use super::fake_agents::{self, FakeAgentsOptions};
 use super::layout::{Lab, Role};
-use shoal_cli::exit::fail;
-use shoal_cli::look::Look as _;
-use shoal_cli::output;
+use shoal_client::look::Look as _;
+use shoal_render::exit::fail;
+use shoal_render::output;
 
 /// Run many simulated workers in this process until Ctrl-C; they only pretend to run containers
 #[derive(Debug, Args)]

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::daemon::client;
 use super::layout::{Host, Lab, Role};
-use shoal_cli::client::Client;
-use shoal_cli::exit::fail;
-use shoal_cli::look::Look as _;
-use shoal_cli::output;
+use shoal_client::Client;
+use shoal_client::look::Look as _;
+use shoal_render::exit::fail;
+use shoal_render::output;
 
 const POLL: Duration = Duration::from_millis(50);
 const READY_DEADLINE: Duration = Duration::from_secs(60);

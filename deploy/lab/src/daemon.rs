@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::layout::{Engine, Host, Lab};
 use super::process::Process;
 use super::{namespace, tool};
-use shoal_cli::client::{Client, Endpoint};
-use shoal_cli::exit::fail;
+use shoal_client::{Client, Endpoint};
+use shoal_render::exit::fail;
 
 const POLL: Duration = Duration::from_millis(20);
 const START_DEADLINE: Duration = Duration::from_secs(60);

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::layout::{CGROUP, DATA, Lab, RUN};
 use super::leftovers::{self, Scope};
 use super::{NameArgs, daemon, namespace, network, process};
-use shoal_cli::exit::fail;
-use shoal_cli::output;
+use shoal_render::exit::fail;
+use shoal_render::output;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Time limit for daemons to stop by themselves, and for killed processes and their cgroups to

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use shoal_cli::exit::fail;
+use shoal_render::exit::fail;
 
 /// Folder of the sockets, namespaces and other run-time files of all labs.
 pub(super) const RUN: &str = "/run/shoal-lab";

@@ -27,8 +27,8 @@ mod up;
 use clap::{Args, Subcommand};
 
 use layout::Lab;
-use shoal_cli::exit::fail;
-use shoal_cli::output;
+use shoal_render::exit::fail;
+use shoal_render::output;
 
 /// Run a cluster of several hosts on this machine, in network namespaces
 #[derive(Debug, Args)]

@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::layout::{Lab, Role};
 use super::{NameArgs, cluster, daemon, network};
-use shoal_cli::listing::{Listing, row};
-use shoal_cli::look::Look as _;
+use shoal_client::look::Look as _;
+use shoal_render::listing::{Listing, row};
 
 const LISTING: Listing = Listing {
     headers: &[

@@ -74,5 +74,5 @@ pub(super) fn become_program(words: &[String], environment: &[(&str, &str)]) -> 
     } else {
         126
     };
-    shoal_cli::exit::fail(code, format!("{program}: {error}"))
+    shoal_render::exit::fail(code, format!("{program}: {error}"))
 }

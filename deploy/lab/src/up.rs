@@ -8,8 +8,8 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::layout::{self, Engine, Lab, RUN};
 use super::{NameArgs, cluster, daemon, network};
-use shoal_cli::exit::fail;
-use shoal_cli::output;
+use shoal_render::exit::fail;
+use shoal_render::output;
 
 /// Start a lab: hosts with a daemon each, connected by a switch and joined to a cluster
 #[derive(Debug, Args)]

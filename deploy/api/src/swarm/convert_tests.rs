@@ -136,7 +136,7 @@ fn a_shown_spec_converts_back_to_the_same_spec() {
 #[test]
 fn every_field_survives_from_flags_to_the_store_and_back() {
     let mut sent = parse(include_str!(
-        "../../../cli/src/service/golden/every_part.json"
+        "../../../cli/src/commands/service/golden/every_part.json"
     ));
 
     // No flag of `service create` sets these fields.

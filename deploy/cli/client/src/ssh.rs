@@ -1,0 +1,5 @@
+//! Other machines, reached through the system's `ssh` program.
+
+pub mod login;
+pub mod remote;
+pub mod shell;

@@ -1,0 +1,138 @@
+//! Shows the findings of the doctor.
+
+use std::collections::BTreeMap;
+
+use shoal_doctor::{Finding, Report, Scope, Severity};
+
+use crate::human::{capitalized, printable, some_of};
+
+/// Objects that a finding names, unless the user asks for all.
+pub const SHOWN_PER_GROUP: usize = 5;
+
+/// Shows all findings, each with at most `most` objects, and their sum.
+pub fn render(report: &Report, most: usize) -> String {
+    let groups = Vec::from_iter(
+        report
+            .findings
+            .chunk_by(|one, other| one.check == other.check),
+    );
+    let mut lines = Vec::from_iter(groups.iter().flat_map(|group| group_lines(group, most)));
+
+    let scope = match report.scope {
+        Scope::Machine => format!(
+            "this machine ({}) without its daemon",
+            report.nodes.concat()
+        ),
+        Scope::Node => format!("only the node {}", report.nodes.concat()),
+        Scope::Cluster => format!("the cluster and {} of its nodes", report.nodes.len()),
+    };
+    let counts = Severity::ALL.map(|severity| count(&groups, severity));
+    lines.push(format!("Checked {scope}: {}", counts.join(", ")));
+
+    Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")
+}
+
+/// Shows findings as the doctor does, without its summary.
+pub fn describe(findings: &[Finding]) -> String {
+    let groups = findings.chunk_by(|one, other| one.check == other.check);
+    let lines = groups.flat_map(|group| group_lines(group, SHOWN_PER_GROUP));
+    Vec::from_iter(lines.map(|line| printable(&line))).join("\n")
+}
+
+fn count(groups: &[&[Finding]], severity: Severity) -> String {
+    match groups
+        .iter()
+        .filter(|group| group[0].severity == severity)
+        .count()
+    {
+        1 => format!("1 {}", severity.as_str()),
+        count => format!("{count} {}s", severity.as_str()),
+    }
+}
+
+/// Shows the findings of one check. Objects with the same detail and cure share an entry.
+fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
+    let mut entries: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for one in group {
+        let key = (
+            &one.object.kind,
+            &one.detail,
+            &one.cure,
+            &one.file_cure,
+            one.restarts_tasks,
+        );
+        entries.entry(key).or_default().push(&one.object.name);
+    }
+
+    let Finding {
+        severity,
+        message,
+        check,
+        ..
+    } = &group[0];
+    let mut lines = vec![format!(
+        "{}: {message} [{check}]",
+        capitalized(severity.as_str())
+    )];
+    for ((kind, detail, cure, file_cure, restarts_tasks), names) in entries.iter().take(most) {
+        let shown = names.iter().take(most).map(ToString::to_string);
+        let objects = format!("{kind} {}", some_of(shown, names.len() as u64));
+        let colon = if detail.is_empty() { "" } else { ": " };
+        lines.push(format!(
+            "  {}{colon}{detail}",
+            objects.trim_end_matches(' ')
+        ));
+        lines.extend(restarts_tasks.then(|| "    # this restarts tasks".to_owned()));
+        if let Some(piece) = file_cure {
+            lines.push("    # in the stack's file; then deploy it again".to_owned());
+            lines.extend(piece.lines().map(|line| format!("    {line}")));
+        } else {
+            lines.push(format!("    $ {cure}"));
+        }
+    }
+    if entries.len() > most {
+        lines.push(format!(
+            "  and {} more, which --no-trunc shows",
+            entries.len() - most
+        ));
+    }
+    lines.push(String::new());
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_doctor::Object;
+
+    use super::*;
+
+    #[test]
+    fn equal_findings_are_grouped_and_names_stay_text() {
+        let finding = |name: &str, detail: &str| Finding {
+            check: "clock".to_owned(),
+            severity: Severity::Warning,
+            message: "it is wrong".to_owned(),
+            object: Object {
+                kind: "node".to_owned(),
+                name: name.to_owned(),
+            },
+            detail: detail.to_owned(),
+            cure: r"echo 'it'\''s'".to_owned(),
+            file_cure: None,
+            restarts_tasks: false,
+        };
+        let mut findings = vec![finding("w", ""); 1000];
+        findings.extend([finding("\u{1b}[2J\n", "early"), finding("m", "late")]);
+        let report = Report::new(Scope::Cluster, vec![String::new(); 1002], findings);
+
+        let expected = r"Warning: it is wrong [clock]
+  node w, w and 998 more
+    $ echo 'it'\''s'
+  node \u{1b}[2J\n: early
+    $ echo 'it'\''s'
+  and 1 more, which --no-trunc shows
+
+Checked the cluster and 1002 of its nodes: 0 errors, 1 warning, 0 notes";
+        assert_eq!(render(&report, 2), expected);
+    }
+}

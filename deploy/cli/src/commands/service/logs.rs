@@ -1,0 +1,263 @@
+//! The `service logs` command: prints the logs of one task or of all tasks of a service. The task's
+//! name precedes each line.
+
+mod merged;
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+
+use anyhow::bail;
+use clap::Args;
+use percent_encoding::percent_decode_str;
+use shoal_client::context::Context;
+use shoal_client::stream::{Channel, Demultiplexer, Source};
+use shoal_client::{escape, unless_missing};
+use shoal_render::human::listed_id;
+
+use crate::commands::attach::copy_output;
+use crate::commands::tasks::Names;
+use crate::parse::time;
+
+/// Fetch the logs of a service or task
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal service logs -f --tail 10 web")]
+pub(super) struct LogsArgs {
+    #[command(flatten)]
+    flags: LogFlags,
+    /// Service or task
+    #[arg(value_name = "SERVICE|TASK")]
+    target: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogFlags {
+    /// Show extra details provided to logs
+    #[arg(long)]
+    details: bool,
+    /// Follow log output
+    #[arg(short, long)]
+    follow: bool,
+    /// Do not map IDs to names in output
+    #[arg(long)]
+    no_resolve: bool,
+    /// Do not include task IDs in output
+    #[arg(long)]
+    no_task_ids: bool,
+    /// Do not truncate output
+    #[arg(long)]
+    no_trunc: bool,
+    /// Do not neatly format logs
+    #[arg(long)]
+    raw: bool,
+    /// Show logs since timestamp (e.g., 2026-01-02T13:23:37Z) or relative (e.g., 42m for 42
+    /// minutes)
+    #[arg(long)]
+    since: Option<String>,
+    /// Number of lines to show from the end of the logs
+    #[arg(short = 'n', long, default_value = "all")]
+    tail: String,
+    /// Show timestamps
+    #[arg(short, long)]
+    timestamps: bool,
+}
+
+impl LogsArgs {
+    pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let (kind, id, spec) = match unless_missing(context.service(&self.target).await)? {
+            Some(service) => (
+                "services",
+                service.id.clone(),
+                service.spec.task_template.clone(),
+            ),
+            None => match unless_missing(context.task(&self.target).await)? {
+                Some(task) => ("tasks", task.id, task.spec),
+                None => bail!("no such task or service: {}", self.target),
+            },
+        };
+
+        let tty = spec.container_spec.is_some_and(|container| container.tty);
+        if tty && !self.flags.raw {
+            bail!("tty service logs only supported with --raw");
+        }
+
+        let flags = &self.flags;
+        let body = flags.open(context, kind, &id, flags.timestamps).await?;
+        if flags.raw {
+            return copy_output(body, !tty).await;
+        }
+
+        flags.formatted(context, body).await
+    }
+}
+
+impl LogFlags {
+    /// Requests the log of one of the `services` or `tasks`.
+    async fn open(
+        &self,
+        context: &Context,
+        kind: &str,
+        id: &str,
+        timestamps: bool,
+    ) -> anyhow::Result<Source> {
+        let since = time::of_flag(self.since.as_deref(), context.now())?;
+        let request = context.client.get(format!("/{kind}/{}/logs", escape(id)));
+        let request = request
+            .query_if("stdout", true)
+            .query_if("stderr", true)
+            .query_if("follow", self.follow)
+            .query_if("timestamps", timestamps);
+        let request = request
+            .query_some("since", since)
+            .query("tail", &self.tail)
+            .query_if("details", !self.raw || self.details);
+        Ok(Source::Body(request.send().await?.into_body()))
+    }
+
+    async fn formatted(&self, context: &Context, mut source: Source) -> anyhow::Result<()> {
+        let mut prefixes = Prefixes::new(context, self).await?;
+        let mut demultiplexer = Demultiplexer::default();
+        while let Some(chunk) = source.chunk().await? {
+            demultiplexer.push(&chunk);
+            while let Some((channel, data)) = demultiplexer.next_frame()? {
+                self.print(context, &mut prefixes, channel, &data).await?;
+            }
+        }
+
+        Ok(())
+    }
+
+    async fn print(
+        &self,
+        context: &Context,
+        prefixes: &mut Prefixes,
+        channel: Channel,
+        data: &[u8],
+    ) -> anyhow::Result<()> {
+        if channel == Channel::SystemError {
+            bail!(
+                "error from daemon in stream: {}",
+                String::from_utf8_lossy(data)
+            );
+        }
+
+        let line = if self.raw {
+            data.to_vec()
+        } else {
+            // The message stays as it is: it may have any encoding, or end within a character.
+            let (head, message) = split_head(data, self.timestamps);
+            let head = self
+                .head(context, prefixes, &String::from_utf8_lossy(head))
+                .await;
+            [head.as_bytes(), message].concat()
+        };
+        match channel {
+            Channel::Stderr => std::io::stderr().lock().write_all(&line)?,
+            _ => std::io::stdout().lock().write_all(&line)?,
+        }
+        Ok(std::io::stdout().lock().flush()?)
+    }
+
+    /// Formats the start of a log line as docker does. The API sends `[timestamp ]details`; the result
+    /// is `[timestamp ]task@node | `.
+    async fn head(&self, context: &Context, prefixes: &mut Prefixes, head: &str) -> String {
+        let (timestamp, details) = head.split_once(' ').unwrap_or(("", head));
+        let details: BTreeMap<String, String> = details
+            .split(',')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(key, value)| (unescape(key), unescape(value)))
+            .collect();
+        let detail = |key: &str| details.get(key).map_or("", String::as_str);
+        let task = detail("com.docker.swarm.task.id");
+        let node = detail("com.docker.swarm.node.id");
+        let prefix = prefixes.of(context, self, task, node).await;
+        let extra: Vec<String> = details
+            .iter()
+            .filter(|(key, _)| !key.starts_with("com.docker.swarm."))
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        let extra = if self.details && !extra.is_empty() {
+            format!("{} ", extra.join(","))
+        } else {
+            String::new()
+        };
+
+        let space = if timestamp.is_empty() { "" } else { " " };
+        format!("{timestamp}{space}{prefix}    | {extra}")
+    }
+}
+
+/// Splits `[timestamp ]details message` before the message.
+fn split_head(line: &[u8], has_timestamp: bool) -> (&[u8], &[u8]) {
+    let mut spaces = line.iter().enumerate().filter(|(_, byte)| **byte == b' ');
+    let end = spaces
+        .nth(usize::from(has_timestamp))
+        .map_or(line.len(), |(place, _)| place);
+    let (head, rest) = line.split_at(end);
+    (head, rest.get(1..).unwrap_or_default())
+}
+
+/// Prefixes of log lines by task id, padded to the width of the longest prefix so far.
+struct Prefixes {
+    names: Names,
+    known: BTreeMap<String, String>,
+    width: usize,
+}
+
+impl Prefixes {
+    async fn new(context: &Context, flags: &LogFlags) -> anyhow::Result<Self> {
+        Ok(Self {
+            names: Names::fetch(context, flags.no_resolve).await?,
+            known: BTreeMap::new(),
+            width: 0,
+        })
+    }
+
+    async fn of(&mut self, context: &Context, args: &LogFlags, task: &str, node: &str) -> String {
+        if !self.known.contains_key(task) {
+            let mut name = match context.task(task).await {
+                Ok(found) => self.names.task(&found),
+                Err(_) => task.to_owned(),
+            };
+            if !args.no_task_ids && name != task {
+                name = format!("{name}.{}", listed_id(task, args.no_trunc));
+            }
+            let node = self.names.node(node).to_owned();
+            let prefix = format!("{name}@{node}");
+            self.width = self.width.max(prefix.len());
+            self.known.insert(task.to_owned(), prefix);
+        }
+
+        let prefix = self.known.get(task).cloned().unwrap_or_default();
+        format!("{prefix:<width$}", width = self.width)
+    }
+}
+
+/// Decodes the details of a log line, which are escaped as in a URL's query.
+fn unescape(text: &str) -> String {
+    let text = text.replace('+', " ");
+    percent_decode_str(&text).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_keeps_its_bytes() {
+        assert_eq!(
+            split_head(b"a=1 Gr\xfcn  \xc3", false),
+            (&b"a=1"[..], &b"Gr\xfcn  \xc3"[..])
+        );
+        assert_eq!(
+            split_head(b"12:00 a=1 x y", true),
+            (&b"12:00 a=1"[..], &b"x y"[..])
+        );
+        assert_eq!(split_head(b"a=1", true), (&b"a=1"[..], &b""[..]));
+    }
+
+    #[test]
+    fn details_are_unescaped() {
+        assert_eq!(unescape("a%20b+c%zz%4"), "a b c%zz%4");
+    }
+}

@@ -1,0 +1,44 @@
+//! The `service rollback` command.
+
+use clap::Args;
+use shoal_client::context::Context;
+use shoal_render::output;
+
+use super::steer::path;
+use super::update::send;
+
+/// Revert changes to a service's configuration
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Example:
+  shoal service rollback web                  restore the spec from before the last update
+  shoal service rollback --to last-good web   restore the newest earlier spec that has worked")]
+pub(crate) struct RollbackArgs {
+    /// Exit immediately instead of waiting for the service to converge
+    #[arg(short, long)]
+    detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    /// Revision to restore: a number from `service history`, or last-good
+    #[arg(long, value_name = "REVISION")]
+    to: Option<String>,
+    /// Service name or ID
+    service: String,
+}
+
+impl RollbackArgs {
+    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let service = context.service(&self.service).await?;
+        if let Some(revision) = &self.to {
+            let request = context.client.post(path(&service.id, "rollback"));
+            request.query("to", revision).done().await?;
+        } else {
+            send(context, &service, service.spec.clone(), true, None).await?;
+        }
+        output::line(&self.service)?;
+        if self.detach {
+            return Ok(());
+        }
+        super::progress::wait_for_rollback(context, &service.id, self.quiet).await
+    }
+}
