@@ -12,7 +12,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const SHOWN: usize = 7;
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed=SHOAL_GIT_COMMIT");
     println!("cargo::rerun-if-env-changed=SOURCE_DATE_EPOCH");
     let given = std::env::var("SHOAL_GIT_COMMIT").ok();
@@ -42,9 +41,8 @@ fn main() {
 
 /// Returns the `.git` folder of the checkout that contains this file.
 fn git_folder() -> Option<PathBuf> {
-    let sources = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?)
-        .parent()?
-        .to_owned();
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
+    let sources = package.ancestors().find(|folder| folder.join("Cargo.lock").exists())?;
     let git = sources.join(".git");
     if git.is_dir() {
         return Some(git);

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, FromArgMatches as _, Subcommand};
-use shoal_cli::Grammar;
+use shoal_cli::{Grammar, Own};
 use shoal_lab::LabArgs;
 use tokio::runtime::Builder;
 
@@ -32,6 +32,7 @@ Example:
 
 fn grammar() -> Grammar {
     Grammar::with(|command| Local::augment_subcommands(command).version(env!("SHOAL_RELEASE")))
+        .of_release(Own::Program)
         .examining(|socket, flags| Box::pin(daemon::doctor::without_daemon(socket, flags)))
 }
 
@@ -48,23 +49,12 @@ pub(crate) fn main(arguments: &[OsString]) -> i32 {
     };
     // A server answers many requests at once and needs several threads, as do many simulated agents.
     // A client command needs only one.
-    let mut builder = if is_busy {
+    let builder = if is_busy {
         Builder::new_multi_thread()
     } else {
         Builder::new_current_thread()
     };
-    let runtime = match builder.enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            shoal_render::output::note(format!("shoal: cannot start: {error}"));
-            return 1;
-        }
-    };
-    let code = runtime.block_on(run(grammar, &matches));
-    // Shut the runtime down without waiting for its threads, because one of them may still block in
-    // a read of standard input.
-    runtime.shutdown_background();
-    code
+    shoal_cli::block_on(builder, run(grammar, &matches))
 }
 
 async fn run(grammar: Grammar, matches: &ArgMatches) -> i32 {

@@ -18,7 +18,7 @@
 //!   [`shim`]: a small process that creates the container, writes its log, and keeps running when
 //!   the daemon stops.
 //!
-//! All crates share [`shoal_model`](model): Docker's JSON types, filters, and the engine's options.
+//! All crates share [`shoal_model`](model), with Docker's JSON types, and `shoal_host`, with the engine's options.
 //!
 //! # Where to begin reading
 //!
@@ -56,8 +56,9 @@ pub mod volume;
 
 pub use engine::Engine;
 pub use shoal_image::{self as image, snapshot};
-pub use shoal_model::options::{self, EngineOptions};
-pub use shoal_model::{self as model, remap};
+pub use shoal_host::options::{self, EngineOptions};
+pub use shoal_host::remap;
+pub use shoal_model as model;
 pub use shoal_network::{self as network, companion};
 pub use shoal_registry as registry;
 pub use shoal_runtime::{self as runtime, cgroup, logs, shim};

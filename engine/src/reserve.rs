@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_model::options::{EngineOptions, HostReserve};
+use shoal_host::options::{EngineOptions, HostReserve};
 use shoal_proto::error::Failure;
 use shoal_runtime::cgroup::Cgroup;
 use shoal_runtime::cgroup::bounds::Bound;

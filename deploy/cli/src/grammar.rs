@@ -13,7 +13,7 @@ use crate::commands::container::{
 };
 use crate::commands::contexts::ContextArgs;
 use crate::commands::dashboard::DashboardArgs;
-use crate::commands::doctor::{DoctorArgs, ExamineMachine};
+use crate::commands::doctor::DoctorArgs;
 use crate::commands::image_build::BuildArgs;
 use crate::commands::machine::MachineArgs;
 use crate::commands::notify::NotifyArgs;
@@ -28,6 +28,7 @@ use crate::commands::{
     system, volume,
 };
 use crate::parse::host::{HostFlags, config_folder};
+use crate::Grammar;
 
 /// A container platform: run containers on one machine and services on a cluster
 #[derive(Debug, Parser)]
@@ -150,21 +151,19 @@ enum TopCommand {
 }
 
 impl Cli {
-    /// Runs the command. `program` is the grammar of all commands; manual pages and completions are
-    /// generated from it.
+    /// Runs the command.
     pub(super) async fn run(
         self,
-        program: Command,
+        grammar: Grammar,
         scope: Scope,
-        examine: Option<ExamineMachine>,
     ) -> anyhow::Result<()> {
         let folder = config_folder(self.config);
         // These commands need no daemon, so they also work if the selected context is missing.
         let command = match self.command {
-            TopCommand::Completion(args) => return args.run(program).await,
+            TopCommand::Completion(args) => return args.run(grammar.command()).await,
             TopCommand::Context(args) => return args.run(&self.host, &folder),
-            TopCommand::Machine(args) => return Box::pin(args.run(&self.host, &folder)).await,
-            TopCommand::Man(args) => return args.run(program),
+            TopCommand::Machine(args) => return Box::pin(args.run(&self.host, &folder, grammar.own)).await,
+            TopCommand::Man(args) => return args.run(grammar.command()),
             command => command,
         };
 
@@ -177,7 +176,7 @@ impl Cli {
             TopCommand::Secret(args) => args.run(context, Kind::Secret).await,
             TopCommand::Container(args) => args.run(context).await,
             TopCommand::Dashboard(args) => args.run(context).await,
-            TopCommand::Doctor(args) => args.run(context, examine).await,
+            TopCommand::Doctor(args) => args.run(context, grammar.examine).await,
             TopCommand::Events(args) => args.run(context).await,
             TopCommand::History(args) => args.run(context).await,
             TopCommand::Image(args) => args.run(context).await,
@@ -199,7 +198,7 @@ impl Cli {
             TopCommand::Route(args) => args.run(context).await,
             TopCommand::Save(args) => args.run(context).await,
             TopCommand::Service(args) => args.run(context).await,
-            TopCommand::Swarm(args) => args.run(context).await,
+            TopCommand::Swarm(args) => args.run(context, grammar.own).await,
             TopCommand::System(args) => args.run(context).await,
             TopCommand::Tag(args) => args.run(context).await,
             TopCommand::User(args) => args.run(context).await,
@@ -338,10 +337,9 @@ Options:
   -V, --version      Print version
 
 First steps:
-  shoal lab up                                  Start a cluster of five nodes on this machine
-  shoal swarm init --advertise-addr 192.0.2.1   Or create a cluster that other machines can join
-  shoal service create --name web --replicas 3 -p 8080:80 web:1
-  shoal service ps web
+  shoal machine add root@a root@b root@c   Install Shoal on servers, and make a cluster
+  shoal stack deploy -c compose.yaml shop  Build, deploy or update an application
+  shoal dashboard                          See it in the browser
 
 Run 'shoal COMMAND --help' for more information and examples.
 ";

@@ -31,11 +31,14 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use shoal_client::ssh::session;
 use shoal_render::exit::Exit;
 use shoal_render::output;
+use futures::future::LocalBoxFuture;
 
 pub use commands::doctor::ExamineMachine;
 pub use commands::swarm::import::create_image;
+pub use shoal_fleet::release::Own;
 use grammar::Cli;
 use parse::flags;
 
@@ -48,6 +51,7 @@ pub struct Grammar {
     extend: fn(Command) -> Command,
     /// `None` if the program contains no daemon.
     examine: Option<ExamineMachine>,
+    own: Own,
 }
 
 impl Default for Grammar {
@@ -63,12 +67,19 @@ impl Grammar {
         Self {
             extend,
             examine: None,
+            own: Own::Unknown,
         }
     }
 
     /// Lets `doctor` examine this machine when its daemon does not answer.
     pub fn examining(mut self, examine: ExamineMachine) -> Self {
         self.examine = Some(examine);
+        self
+    }
+
+    /// Names the release that `machine add` and `swarm upgrade` install by default.
+    pub fn of_release(mut self, own: Own) -> Self {
+        self.own = own;
         self
     }
 
@@ -86,8 +97,16 @@ impl Grammar {
     }
 
     /// Parses the arguments of the program. If they are invalid or request help, prints the message
-    /// and returns the exit code as the error.
+    /// and returns the exit code as the error. Does not return if they ask the process to become `ssh`.
     pub fn parse(self, arguments: &[OsString]) -> Result<ArgMatches, i32> {
+        if let [_, verb, rest @ ..] = arguments
+            && verb == session::VERB
+        {
+            let (message, code) = session::become_ssh(rest);
+            output::note(message);
+            return Err(code);
+        }
+
         let asked = help_asked(arguments);
         let arguments = asked.as_deref().unwrap_or(arguments);
         let error = match flags::adapt(self.command()).try_get_matches_from(arguments) {
@@ -110,13 +129,30 @@ impl Grammar {
     }
 
     /// Runs a command of this crate and returns the exit code of the process.
-    pub async fn run(self, matches: &ArgMatches) -> i32 {
+    /// The box has the commands compiled in this crate, and not again in each program.
+    pub fn run(self, matches: &ArgMatches) -> LocalBoxFuture<'_, i32> {
         let scope = parse::scope::of(matches);
-        match Cli::from_arg_matches(matches) {
-            Ok(cli) => exit_code(cli.run(self.command(), scope, self.examine).await),
+        Box::pin(async move { match Cli::from_arg_matches(matches) {
+            Ok(cli) => exit_code(cli.run(self, scope).await),
             Err(error) => print(&error),
-        }
+        }})
     }
+}
+
+/// Runs a command on the runtime that `builder` describes, and returns its exit code.
+pub fn block_on(mut builder: tokio::runtime::Builder, command: impl Future<Output = i32>) -> i32 {
+    let runtime = match builder.enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            output::note(format!("shoal: cannot start: {error}"));
+            return 1;
+        }
+    };
+    let code = runtime.block_on(command);
+    // Shut the runtime down without waiting for its threads, because one of them may still block in
+    // a read of standard input.
+    runtime.shutdown_background();
+    code
 }
 
 /// Prints an error or a help text of the parser, and returns the exit code.

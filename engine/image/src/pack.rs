@@ -12,7 +12,7 @@ use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, check_depth};
 use crate::layer::apply::is_allowed;
 use crate::tar::write::{END, blank, header, padding};
 use crate::tar::{EntryKind, TarEntry};
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 /// Extended attributes that are written to the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

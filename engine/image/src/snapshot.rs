@@ -34,7 +34,7 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use crate::Digest;
 use crate::layer::{LayerError, LayerPin, LayerStore};
 use shoal_model::GraphDriver;
-use shoal_model::remap::{IdMap, MountNamespace};
+use shoal_host::remap::{IdMap, MountNamespace};
 
 mod copy;
 mod diff;
@@ -54,7 +54,7 @@ pub use stack::Origins;
 pub(crate) use init::EMPTY as EMPTY_LAYER;
 
 use rootfs::probe;
-use shoal_model::rootfs::{RootfsKind, RootfsMount};
+use shoal_host::rootfs::{RootfsKind, RootfsMount};
 
 /// Options of a new root file system.
 #[derive(Debug, Clone, Default)]

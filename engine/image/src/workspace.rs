@@ -14,8 +14,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory};
-use shoal_model::remap::IdMap;
-use shoal_model::rootfs::{RootfsKind, RootfsMount};
+use shoal_host::remap::IdMap;
+use shoal_host::rootfs::{RootfsKind, RootfsMount};
 use shoal_proto::error::Failure;
 
 use crate::ImageStore;

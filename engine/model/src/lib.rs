@@ -1,13 +1,11 @@
-//! The data that the parts of the engine share: Docker's JSON types, the engine's options, and the
-//! ID maps of user namespaces.
+//! The data that the parts of the engine share: Docker's JSON types. The client uses
+//! them, too, so nothing here needs Linux.
 //!
 //! Most modules mirror the Docker Engine API. Their types have the same field names, the same field
 //! order and the same null or missing fields as the JSON of dockerd: [`container`] and
 //! [`host_config`] describe a container to create, [`inspect`] describes an existing container, and
-//! [`filters`] holds the `filters` parameter of lists. The other modules are the engine's own:
-//! [`options`] configures an engine, [`internal`] holds the options that only the cluster sets,
-//! [`remap`] maps user and group IDs for `--userns-remap`, and [`rootfs`] describes a container's
-//! root file system to the shim.
+//! [`filters`] holds the `filters` parameter of lists. [`internal`] holds the options that only
+//! the cluster sets.
 //!
 //! Start with [`CreateRequest`] and [`ContainerInspect`].
 //!
@@ -32,10 +30,7 @@ pub mod inspect;
 pub mod internal;
 pub mod manifest;
 pub mod network;
-pub mod options;
 mod own_file;
-pub mod remap;
-pub mod rootfs;
 pub mod stats;
 pub mod system;
 mod task_mount;

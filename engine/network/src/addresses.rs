@@ -12,7 +12,7 @@ use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::subnets::{Subnets, overlap};
 
-use shoal_model::options::AddressPool;
+use shoal_host::options::AddressPool;
 
 /// Returns Docker's default address pools: 172.17.0.0/16 to 172.31.0.0/16, then the /20 subnets of
 /// 192.168.0.0/16.

@@ -12,7 +12,7 @@ use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::Table;
 use shoal_kit::clock::Clock;
-use shoal_model::options::LocalNetworkOptions;
+use shoal_host::options::LocalNetworkOptions;
 
 use crate::error::{NetworkError, Result};
 use crate::host_table::HostTable;

@@ -21,7 +21,7 @@ use super::core::Core;
 use super::dns::server::Sockets;
 use super::error::{NetworkError, Result};
 use super::types::SandboxUser;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 /// Number of spare namespaces.
 const SPARES: usize = 4;

@@ -16,8 +16,8 @@ use shoal_proto::cluster_network::Published;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::spec::Protocol;
 
-use shoal_model::options::LocalNetworkOptions;
-use shoal_model::remap::IdMap;
+use shoal_host::options::LocalNetworkOptions;
+use shoal_host::remap::IdMap;
 
 use crate::endpoint_addresses::EndpointAddresses;
 

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 pub use build::build;
 pub(crate) use mounts::{INIT_PATH, REPLACEABLE_IN_PROC};

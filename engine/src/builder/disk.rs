@@ -13,7 +13,7 @@ use shoal_engine_sys::fs::{self, Directory, FileKind};
 use shoal_image::Workspace;
 use shoal_image::snapshot::copy_contents;
 use shoal_model::InternalFile;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_proto::error::{Failure, chain};
 use shoal_runtime::user::{self, ContainerUser};
 use tokio::net::{UnixListener, UnixStream};

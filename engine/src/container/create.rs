@@ -17,7 +17,7 @@ use crate::volume::LOCAL;
 use shoal_image::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
 use shoal_image::{Digest, ImageRecord};
-use shoal_model::options::EngineOptions;
+use shoal_host::options::EngineOptions;
 use shoal_model::{CreateRequest, CreateResponse, HostConfig, VolumeCreate};
 
 /// Number of generated names to try before falling back to a name that contains the id.
@@ -303,7 +303,7 @@ fn choose_hostname(
     } else if config.hostname.is_empty() {
         let of_host = host_config.network_mode == "host" || host_config.uts_mode == "host";
         config.hostname = if of_host {
-            shoal_model::options::host_name()
+            shoal_host::options::host_name()
         } else {
             id[..12].to_owned()
         };

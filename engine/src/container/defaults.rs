@@ -7,7 +7,7 @@ use shoal_runtime::spec::{SeccompChoice, UlimitInput, rlimits};
 use super::security::Security;
 use super::validate::logging::LogOptions;
 use super::{log_source, validate};
-use shoal_model::options::{ContainerDefaults, EngineOptions};
+use shoal_host::options::{ContainerDefaults, EngineOptions};
 use shoal_model::{ContainerConfig, HostConfig, Ulimit};
 
 const JSON_FILE: &str = "json-file";
@@ -121,7 +121,7 @@ pub(crate) fn warn_of_start(defaults: &ContainerDefaults) {
 mod tests {
     use super::*;
     use shoal_model::LogConfig;
-    use shoal_model::options::SeccompDefault;
+    use shoal_host::options::SeccompDefault;
 
     fn ulimit(name: &str, soft: i64) -> Ulimit {
         Ulimit {

@@ -39,7 +39,7 @@ use super::{files, launch};
 use crate::engine::Inner;
 use crate::volume::{AccessGuard, Lease};
 use shoal_image::snapshot::SnapshotDriver;
-use shoal_model::rootfs::RootfsMount;
+use shoal_host::rootfs::RootfsMount;
 
 /// Longest time between the exit of a container's process and the update of the container's state.
 const STATE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);

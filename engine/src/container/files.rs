@@ -18,7 +18,7 @@ use super::instance::Container;
 use super::network::{self, Mode};
 use super::record::{PlacedFile, Record};
 use crate::engine::Inner;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_model::{HostConfig, InternalFile};
 
 /// The network files: their names in the container's folder, and their paths in the container.

@@ -17,9 +17,9 @@ use super::record::{MountKind, MountRecord, Record};
 use super::{cgroup, files, log_source, network, own_files, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
-use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
-use shoal_model::remap::IdMap;
-use shoal_model::rootfs::RootfsMount;
+use shoal_host::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
+use shoal_host::remap::IdMap;
+use shoal_host::rootfs::RootfsMount;
 use shoal_network::Sandbox;
 use shoal_runtime::shim::client::{Shim, ShimError};
 use shoal_runtime::shim::config::{
@@ -148,7 +148,7 @@ pub(crate) fn prepare_disk(
         log: log_source::sink(
             &record,
             &container.folder,
-            &shoal_model::options::host_name(),
+            &shoal_host::options::host_name(),
             inner.task_logs.rotation(&record),
         )?,
         devices: vendor_devices(inner, &record)?,

@@ -13,7 +13,7 @@ use shoal_engine_sys::fs::clean_path;
 use shoal_proto::error::Failure;
 
 use super::record::{MountKind, MountRecord};
-use shoal_model::options::EngineOptions;
+use shoal_host::options::EngineOptions;
 use shoal_model::{ContainerConfig, HostConfig};
 
 const PROPAGATIONS: &[&str] = &[

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use shoal_model::HostConfig;
 use shoal_model::go_json;
-use shoal_model::options::{ContainerDefaults, SeccompDefault};
+use shoal_host::options::{ContainerDefaults, SeccompDefault};
 use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::SecurityOption;

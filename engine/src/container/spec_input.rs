@@ -14,7 +14,7 @@ use super::security::Security;
 use crate::apparmor;
 use crate::engine::Inner;
 use crate::oom_score::OomScores;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_model::{HostConfig, ThrottleDevice};
 use shoal_network::Sandbox;
 use shoal_runtime::cgroup::limits::{DeviceWeight, Limits, Throttle};

@@ -18,7 +18,7 @@ pub use update::update;
 
 use super::signal;
 use crate::cdi;
-use shoal_model::options::EngineOptions;
+use shoal_host::options::EngineOptions;
 use shoal_model::{ContainerConfig, HealthConfig, HostConfig, RestartPolicy};
 use shoal_runtime::capabilities;
 

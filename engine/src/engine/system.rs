@@ -9,7 +9,7 @@ use crate::container::lifecycle::Phase;
 use crate::container::mounts::docker_paths;
 use crate::container::validate::Support;
 use crate::stats::{Cgroups, host_memory};
-use shoal_model::options::{EngineOptions, SeccompDefault, host_name};
+use shoal_host::options::{EngineOptions, SeccompDefault, host_name};
 use shoal_model::{AddressPoolInfo, EngineInfo, EngineVersion, RuntimeInfo};
 use shoal_proto::platform::host_architecture;
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{if_present, ignore_missing};
-use shoal_model::options::{EngineOptions, LogBudget, TaskLogOptions};
+use shoal_host::options::{EngineOptions, LogBudget, TaskLogOptions};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::time::Timestamp;

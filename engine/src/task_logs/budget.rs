@@ -1,6 +1,6 @@
 //! The sizes that follow from the budget of the logs.
 
-use shoal_model::options::LogBudget;
+use shoal_host::options::LogBudget;
 
 const MIB: u64 = 1 << 20;
 const LARGEST_DEFAULT_BYTES: u64 = 5 << 30;

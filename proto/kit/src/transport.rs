@@ -126,13 +126,31 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
         .with_interval(Duration::from_secs(5))
         .with_retries(3);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(Duration::from_secs(15)))
+    limit_unconfirmed(stream, Some(Duration::from_secs(15)))
 }
 
 /// Keeps the kernel's queue short. On a slow network, keep-alive messages would otherwise wait behind a large
 /// request for so long that the connection counts as dead.
+#[cfg(target_os = "linux")]
 fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(16 << 10)
+}
+
+/// Closes the connection if sent bytes stay unconfirmed for so long.
+#[cfg(target_os = "linux")]
+fn limit_unconfirmed(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_user_timeout(limit)
+}
+
+// Other systems run only the client, which opens no connection between nodes.
+#[cfg(not(target_os = "linux"))]
+fn limit_unsent(_: &TcpStream) -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_unconfirmed(_: &TcpStream, _: Option<Duration>) -> io::Result<()> {
+    Ok(())
 }
 
 /// An open connection.
@@ -146,7 +164,7 @@ impl Connection {
     /// Lets the other side read nothing for a long time. The caller then needs its own time limits.
     pub fn allow_stalls(&self) {
         if let Self::Tcp(stream) = self
-            && let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(None)
+            && let Err(error) = limit_unconfirmed(stream, None)
         {
             tracing::debug!(%error, "cannot set socket options");
         }

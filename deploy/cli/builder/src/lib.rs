@@ -19,6 +19,7 @@ pub mod progress;
 pub mod request;
 pub mod run;
 pub mod session;
+pub mod special_file;
 
 pub use shoal_buildkit::control::StatusResponse;
 

@@ -92,7 +92,7 @@ impl Endpoint {
                     Err(error) => Err(self.explain(error.into())),
                 }
             }
-            Self::Ssh(remote) => Ok(Box::new(remote.connect()?)),
+            Self::Ssh(remote) => Ok(Box::new(remote.connect().await?)),
             Self::Shell(dial) => Ok(Box::new(dial.connect().await?)),
         }
     }

@@ -82,6 +82,9 @@ impl<'a> Addition<'a> {
         let cluster =
             selected.unwrap_or_else(|| Context::of_client(machines[0].shell.client(None), folder));
         self.plan(&cluster, is_new, &machines).await?;
+        for machine in &machines {
+            machine.fetch(&self.release).await?;
+        }
         all_of(
             side_by_side(
                 machines

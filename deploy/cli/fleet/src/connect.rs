@@ -17,6 +17,7 @@ use shoal_render::prompt;
 use shoal_render::terminal;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::process::Command;
+use shoal_client::ssh::session;
 
 use super::board::side_by_side;
 
@@ -54,9 +55,9 @@ async fn log_in(login: &Login, may_ask: bool) -> anyhow::Result<(Master, String)
     created.with_context(|| format!("cannot create {}", folder.display()))?;
     let socket = ControlSocket(folder.join("master"));
 
-    let mut ssh = Command::new(if may_ask { "ssh" } else { "setsid" });
+    let mut ssh = if may_ask { Command::new("ssh") } else { session::ssh() };
     if !may_ask {
-        ssh.args(["ssh", "-o", "BatchMode=yes"]);
+        ssh.args(["-o", "BatchMode=yes"]);
     }
     ssh.args(["-o", "ControlMaster=yes", "-o", "ControlPersist=no"]);
     ssh.args(OPTIONS).arg("-S").arg(&socket.0);

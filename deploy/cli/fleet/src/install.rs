@@ -28,12 +28,7 @@ pub(crate) async fn stage(
     release: &Release,
     row: &Row<'_>,
 ) -> anyhow::Result<()> {
-    let architecture = facts.fitness()?;
-    let program = release.program(architecture)?;
-    let package = facts
-        .is_package
-        .then(|| release.package(architecture))
-        .transpose()?;
+    let (program, package) = release.files(facts)?;
 
     row.say("uploading");
     if facts.staged.as_ref() != Some(&program.digest) {

@@ -103,6 +103,11 @@ async fn upgrade(cluster: &mut Cluster<'_>, release: &Release) -> anyhow::Result
         .iter()
         .zip(&observed)
         .filter(|(_, one)| !one.is_done());
+    for (machine, _) in pending.clone() {
+        machine.row.say("fetching the release");
+        let fetched = machine.row.settle(release.fetch(&machine.facts).await);
+        fetched.context("no node was changed")?;
+    }
     let staged = side_by_side(pending.map(|(machine, _)| machine.stage(release))).await;
     if !all_of(staged).context("no node was changed")?.is_empty() {
         cluster.store_logins().await?;

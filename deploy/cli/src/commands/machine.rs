@@ -8,6 +8,7 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use shoal_client::ssh::login::Login;
 use shoal_fleet::members::NodeLogins;
+use shoal_fleet::release::Own;
 
 use crate::parse::host::HostFlags;
 
@@ -29,9 +30,9 @@ enum MachineCommand {
 }
 
 impl MachineArgs {
-    pub(crate) async fn run(self, host: &HostFlags, folder: &Path) -> anyhow::Result<()> {
+    pub(crate) async fn run(self, host: &HostFlags, folder: &Path, own: Own) -> anyhow::Result<()> {
         match self.command {
-            MachineCommand::Add(args) => args.run(host, folder).await,
+            MachineCommand::Add(args) => args.run(host, folder, own).await,
             MachineCommand::Rm(args) => args.run(host, folder).await,
         }
     }

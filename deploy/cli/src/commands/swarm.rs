@@ -18,6 +18,7 @@ use shoal_api_types::{ClusterSpec, InitBody, JoinBody, UnlockBody};
 use shoal_client::context::Context;
 use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 use shoal_render::output;
+use shoal_fleet::release::Own;
 
 use crate::parse::duration;
 use crate::parse::flags::Switch as _;
@@ -387,7 +388,7 @@ impl UnlockKeyArgs {
 }
 
 impl SwarmArgs {
-    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+    pub(crate) async fn run(self, context: &Context, own: Own) -> anyhow::Result<()> {
         match self.command {
             SwarmCommand::Ca(args) => args.run(context).await,
             SwarmCommand::Import(args) => args.run(context).await,
@@ -407,7 +408,7 @@ impl SwarmArgs {
             SwarmCommand::Reconnect(args) => args.run(context).await,
             SwarmCommand::Restore(args) => args.run(context).await,
             SwarmCommand::Unlock(args) => args.run(context).await,
-            SwarmCommand::Upgrade(args) => Box::pin(args.run(context)).await,
+            SwarmCommand::Upgrade(args) => Box::pin(args.run(context, own)).await,
             SwarmCommand::UnlockKey(args) => args.run(context).await,
             SwarmCommand::Update(args) => args.run(context).await,
         }

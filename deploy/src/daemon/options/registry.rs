@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
-use shoal_engine::model::options::DOCKER_RELEASE;
+use shoal_engine::options::DOCKER_RELEASE;
 use shoal_engine::registry::RegistryOptions;
 
 use super::settings::Reader;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, check_depth};
 
 use super::stack::Stack;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 /// Copies the contents of a directory, including owners, modes, modification times, extended
 /// attributes, hard links and holes of sparse files.

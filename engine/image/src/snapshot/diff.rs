@@ -10,7 +10,7 @@ use shoal_engine_sys::fs::{Directory, FileKind, Metadata, check_depth};
 
 use super::stack::{Stack, is_opaque};
 use super::{Change, SnapshotUsage};
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 const MODIFIED: u8 = 0;
 const ADDED: u8 = 1;

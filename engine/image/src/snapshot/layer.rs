@@ -8,7 +8,7 @@ use shoal_engine_sys::fs::{self, Directory};
 
 use super::diff::{Changed, DELETED};
 use crate::pack::{Packer, XattrFilter};
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 
 /// Writes the changed files of `upper` to an archive. A deleted file becomes a whiteout.
 ///

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use shoal_engine_sys::fs::Directory;
 use shoal_engine_sys::mount::Overlay;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_proto::error::Failure;
 
 use super::copy::copy_stack;

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use shoal_engine_sys::fs::{self, DEEPEST, Directory, FileKind, Metadata};
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use super::FILES;

@@ -14,7 +14,7 @@ use shoal_image::layer::stream::Limits;
 use shoal_image::snapshot::{MountedRoot, PrepareOptions, SnapshotDriver, Snapshots};
 use shoal_image::tar::write::{END, blank, header, padding};
 use shoal_image::tar::{EntryKind, TarEntry};
-use shoal_model::rootfs::RootfsMount;
+use shoal_host::rootfs::RootfsMount;
 
 struct Fixture {
     host: tempfile::TempDir,

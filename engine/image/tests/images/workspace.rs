@@ -20,7 +20,7 @@ use shoal_image::{
     ImageStoreOptions, LayerForm, Packing, Workspace,
 };
 use shoal_kit::clock::ManualClock;
-use shoal_model::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
+use shoal_host::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
 use shoal_model::{Filters, ImageListOptions};
 use shoal_proto::time::Timestamp;
 

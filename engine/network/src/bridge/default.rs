@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net};
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
-use shoal_model::options::{DefaultBridge, LocalNetworkOptions};
+use shoal_host::options::{DefaultBridge, LocalNetworkOptions};
 use shoal_proto::error::Failure;
 use shoal_proto::subnets::{SMALLEST_IPV6_MTU, overlap};
 

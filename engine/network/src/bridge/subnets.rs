@@ -10,7 +10,7 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
-use shoal_model::options::AddressPool;
+use shoal_host::options::AddressPool;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::subnets::overlap;
 

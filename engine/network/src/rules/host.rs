@@ -11,7 +11,7 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Verdict,
 };
-use shoal_model::options::PacketMark;
+use shoal_host::options::PacketMark;
 use shoal_proto::spec::Protocol;
 
 use super::bridge_sets::BridgeSets;

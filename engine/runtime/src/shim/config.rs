@@ -9,8 +9,8 @@ use shoal_proto::time::Timestamp;
 
 use crate::logs::remote::Buffer;
 use crate::logs::{fluentd, gelf, syslog};
-use shoal_model::remap::IdMap;
-use shoal_model::rootfs::RootfsMount;
+use shoal_host::remap::IdMap;
+use shoal_host::rootfs::RootfsMount;
 
 /// Name of the file in the shim's directory that holds the [`ShimConfig`].
 pub const BUNDLE_FILE: &str = "bundle.json";

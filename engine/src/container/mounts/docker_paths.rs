@@ -8,7 +8,7 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use shoal_model::options::{EngineOptions, MapDockerPaths};
+use shoal_host::options::{EngineOptions, MapDockerPaths};
 use shoal_proto::error::Failure;
 
 use crate::container::record::{MountKind, MountRecord};

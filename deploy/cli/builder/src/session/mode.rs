@@ -35,6 +35,12 @@ pub(super) fn from_go(mode: u32) -> Option<u32> {
     Some(special.fold(mode & 0o777 | kind.0, |mode, bit| mode | bit.0))
 }
 
+/// Returns the kind of file in a mode of Unix. macOS has the same bits in a shorter type.
+pub(super) fn kind(unix_mode: u32) -> rustix::fs::FileType {
+    let bits = u16::try_from(unix_mode & 0o170_000).unwrap_or_default();
+    rustix::fs::FileType::from_raw_mode(rustix::fs::RawMode::from(bits))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

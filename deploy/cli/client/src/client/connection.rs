@@ -17,7 +17,7 @@ pub(super) type Body = UnsyncBoxBody<bytes::Bytes, std::io::Error>;
 pub(super) type Response = http::Response<Incoming>;
 
 /// Most connections that are kept. The dashboard sends several requests at a time, and over ssh each
-/// new connection is a login.
+/// new connection starts a program on both machines.
 const KEPT_LIMIT: usize = 8;
 
 /// Opens connections to one daemon, and uses them again.

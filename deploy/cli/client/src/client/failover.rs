@@ -25,7 +25,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Warn;
 use super::connection::Response;
@@ -39,11 +39,13 @@ use memory::Memory;
 /// choice waits so long before it tries the other managers. Of 3 s, half remains for their login.
 const PATIENCE: Duration = Duration::from_millis(750);
 
-/// Time between two pings of a manager in use, and the time limit of each.
+/// Time between two pings of a manager in use. A command that has begun waits twice so long for its manager before it
+/// asks the others: a login can be slow, and the command may have left an upload or a build on that machine.
 const PING_PERIOD: Duration = Duration::from_secs(5);
 
-/// Number of lost pings in a row after which the writes and streams of a manager are given up.
-const LOST_PINGS_LIMIT: u32 = 3;
+/// Periods without the answer to a ping after which the writes and streams of a manager are given up. Over ssh, a ping
+/// can wait behind an upload.
+const SILENT_PERIODS: u32 = 3;
 
 /// The managers of a context.
 #[derive(Debug, Clone)]
@@ -271,7 +273,6 @@ impl Failover {
 /// fail instead of waiting forever. They stay open while no other manager answers either: then the
 /// client's own network or login is more likely at fault.
 async fn watch(failover: Weak<Failover>, index: usize, period: Duration) -> Option<()> {
-    let mut lost_pings = 0;
     let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
@@ -280,11 +281,14 @@ async fn watch(failover: Weak<Failover>, index: usize, period: Duration) -> Opti
         let failover = failover.upgrade()?;
         let manager = &failover.managers[index];
 
-        lost_pings = match manager.answers_within(period).await {
-            true => 0,
-            false => lost_pings + 1,
-        };
-        if lost_pings >= LOST_PINGS_LIMIT && failover.reaches_another(index).await {
+        let limit = SILENT_PERIODS * period;
+        let deadline = Instant::now() + limit;
+        if manager.answers_within(limit).await {
+            continue;
+        }
+        // A refused ping fails at once, and its daemon may only be restarting.
+        sleep_until(deadline).await;
+        if !manager.answers_within(PATIENCE).await && failover.reaches_another(index).await {
             failover.warn(&format!(
                 "WARNING: the manager {} no longer answers",
                 manager.address

@@ -5,22 +5,25 @@
 //! - `ssh` gets the arguments that the docker CLI passes, so that the same keys, agents and
 //!   `~/.ssh/config` work. Only the far command differs: it runs `shoal`, or `docker` if the other
 //!   machine has no `shoal`.
-//! - `ssh` runs in a process group of its own. Otherwise ctrl-c in a terminal would end the
-//!   connection before the signal reaches the container. A program outside of the terminal's process
-//!   group would hang at a question, so `BatchMode` turns questions into errors.
+//! - Commands share a login (`sharing.rs`), which runs without a terminal (`session.rs`).
 
 use std::net::Ipv6Addr;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::io;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::task::JoinHandle;
+use bytes::Bytes;
+
+use super::greeting::Greeting;
+use super::{session, sharing};
 
 /// Number of bytes of ssh's messages that an error shows.
 const MESSAGES_LIMIT: usize = 4096;
@@ -121,16 +124,18 @@ impl Remote {
     }
 
     /// Starts `ssh`. Errors of the login appear when the stream is used.
-    pub(crate) fn connect(&self) -> anyhow::Result<Channel> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Channel> {
+        let arguments = self.arguments();
+        let sharing = sharing::options(&arguments).await;
+
         // A socket instead of two pipes: it can be closed in one direction.
         let (near, far) = std::os::unix::net::UnixStream::pair()
             .and_then(|(near, far)| near.set_nonblocking(true).map(|()| (near, far)))
             .context("cannot create a socket for ssh")?;
         let output = far.try_clone().context("cannot create a socket for ssh")?;
-        // Without a terminal, no `ssh` can ask a question, not even the one for a jump host. It fails instead.
-        let child = Command::new("setsid")
-            .arg("ssh")
-            .args(self.arguments())
+        let child = session::ssh()
+            .args(sharing)
+            .args(arguments)
             .stdin(Stdio::from(OwnedFd::from(far)))
             .stdout(Stdio::from(OwnedFd::from(output)))
             .stderr(Stdio::piped())
@@ -140,6 +145,8 @@ impl Remote {
         Ok(Channel {
             stream: UnixStream::from_std(near).context("cannot use the socket for ssh")?,
             exited: Some(tokio::spawn(exited(child))),
+            greeting: Greeting::default(),
+            unread: Bytes::new(),
         })
     }
 }
@@ -192,18 +199,28 @@ pub(crate) struct Channel {
     stream: UnixStream,
     /// Task that waits for `ssh` to exit and returns the reason. `None` if the other side has
     /// answered, because `ssh` then ends as the connection does.
-    exited: Option<JoinHandle<String>>,
+    exited: Option<JoinHandle<(io::Result<ExitStatus>, String)>>,
+    greeting: Greeting,
+    /// The part of the first answer that was read together with the greeting.
+    unread: Bytes,
 }
 
 impl Channel {
     /// Returns the reason why `ssh` exited before the other side answered.
-    fn poll_failure(&mut self, context: &mut Context<'_>) -> Poll<Option<std::io::Error>> {
+    fn poll_failure(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Error>> {
         let Some(exited) = &mut self.exited else {
             return Poll::Ready(None);
         };
-        let why = ready!(Pin::new(exited).poll(context)).unwrap_or_else(|error| error.to_string());
+        let why = match ready!(Pin::new(exited).poll(context)) {
+            Ok((Ok(status), messages)) => {
+                let messages = self.greeting.with_messages(&messages);
+                format!("ssh failed ({status}): {messages}{}", remedy(status.code()))
+            }
+            Ok((Err(error), _)) => format!("cannot wait for ssh: {error}"),
+            Err(error) => error.to_string(),
+        };
         self.exited = None;
-        Poll::Ready(Some(std::io::Error::other(why)))
+        Poll::Ready(Some(io::Error::other(why)))
     }
 }
 
@@ -221,18 +238,30 @@ impl AsyncRead for Channel {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
+    ) -> Poll<io::Result<()>> {
         let channel = self.get_mut();
-        let before = buffer.filled().len();
-        let result = ready!(Pin::new(&mut channel.stream).poll_read(context, buffer));
-        if result.is_ok() && buffer.filled().len() > before {
-            channel.exited = None;
-            return Poll::Ready(result);
+        while channel.exited.is_some() {
+            let mut bytes = [0; 4096];
+            let mut piece = ReadBuf::new(&mut bytes);
+            let result = ready!(Pin::new(&mut channel.stream).poll_read(context, &mut piece));
+            if result.is_err() || piece.filled().is_empty() {
+                let failure = ready!(channel.poll_failure(context));
+                return Poll::Ready(failure.map_or(result, Err));
+            }
+
+            channel.greeting.push(piece.filled());
+            if let Some(answer) = channel.greeting.take_answer() {
+                channel.unread = answer.into();
+                channel.exited = None;
+            }
         }
-        match ready!(channel.poll_failure(context)) {
-            Some(error) => Poll::Ready(Err(error)),
-            None => Poll::Ready(result),
+
+        if channel.unread.is_empty() {
+            return Pin::new(&mut channel.stream).poll_read(context, buffer);
         }
+        let length = channel.unread.len().min(buffer.remaining());
+        buffer.put_slice(&channel.unread.split_to(length));
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -241,28 +270,33 @@ impl AsyncWrite for Channel {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
-    ) -> Poll<std::io::Result<usize>> {
+    ) -> Poll<io::Result<usize>> {
         let channel = self.get_mut();
         match ready!(Pin::new(&mut channel.stream).poll_write(context, bytes)) {
             Ok(length) => Poll::Ready(Ok(length)),
             Err(error) => {
+                // The advice of a refused login may still be unread.
+                let mut rest = [0; 4096];
+                if let Ok(length) = channel.stream.try_read(&mut rest) {
+                    channel.greeting.push(&rest[..length]);
+                }
                 let failure = ready!(channel.poll_failure(context));
                 Poll::Ready(Err(failure.unwrap_or(error)))
             }
         }
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
     }
 }
 
 /// Waits until `ssh` exits, and returns its exit status and its last messages.
-async fn exited(mut child: Child) -> String {
+async fn exited(mut child: Child) -> (io::Result<ExitStatus>, String) {
     let mut messages = Vec::new();
     let mut stderr = child.stderr.take();
     let status = loop {
@@ -279,12 +313,7 @@ async fn exited(mut child: Child) -> String {
     // The limit only matters if another process keeps the pipe open.
     let _ = tokio::time::timeout(LAST_MESSAGES, rest).await;
 
-    let messages = String::from_utf8_lossy(&messages);
-    let messages = messages.trim();
-    match status {
-        Ok(status) => format!("ssh failed ({status}): {messages}{}", remedy(status.code())),
-        Err(error) => format!("cannot wait for ssh: {error}"),
-    }
+    (status, String::from_utf8_lossy(&messages).into_owned())
 }
 
 /// Returns what the user can do about an exit status of `ssh`.
@@ -359,7 +388,7 @@ mod tests {
         let script = remote
             .far_command()
             .replace("$(command -v shoal || echo docker)", "printf %s@");
-        let output = Command::new("sh")
+        let output = tokio::process::Command::new("sh")
             .args(["-c", &script])
             .output()
             .await

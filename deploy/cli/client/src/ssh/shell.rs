@@ -21,6 +21,8 @@ use tokio::task::JoinHandle;
 
 use super::login::Login;
 use crate::ssh::remote::quoted;
+use super::greeting::Greeting;
+use super::session;
 
 /// A machine that falls silent ends its commands after half a minute. The forwardings and commands of the user's
 /// configuration are meant for interactive logins.
@@ -136,11 +138,17 @@ impl Session {
                 .await;
         }
         let mut line = Vec::new();
+        let mut greeting = Greeting::default();
         while !line.trim_ascii_end().ends_with(MARK.as_bytes()) {
+            greeting.push(&line);
             line.clear();
             if session.output.read_until(b'\n', &mut line).await? == 0 {
-                session.finish(tokio::io::empty()).await?;
-                return Err(anyhow!("the login ran no command"));
+                let mut failed = match session.finish(tokio::io::empty()).await {
+                    Ok(_) => anyhow::bail!(greeting.with_messages("the login ran no command")),
+                    Err(error) => error.downcast::<Failed>()?,
+                };
+                failed.messages = greeting.with_messages(&failed.messages);
+                return Err(failed.into());
             }
         }
         Ok(session)
@@ -186,9 +194,7 @@ async fn messages(mut errors: impl AsyncRead + Unpin) -> String {
         .read_to_end(&mut bytes)
         .await;
     let _ = tokio::io::copy(&mut errors, &mut tokio::io::sink()).await;
-    let text = String::from_utf8_lossy(&bytes);
-    text.trim()
-        .replace(|letter: char| letter.is_control() && letter != '\n', "")
+    Greeting::default().with_messages(&String::from_utf8_lossy(&bytes))
 }
 
 /// A command, or ssh itself, has exited with an error.
@@ -254,8 +260,8 @@ impl Shell {
         };
 
         // If the master is gone, as after a reboot, ssh logs in again. Without a terminal, it cannot ask anything.
-        let mut ssh = Command::new("setsid");
-        ssh.args(["ssh", "-o", "ControlMaster=no", "-o", "BatchMode=yes"]);
+        let mut ssh = session::ssh();
+        ssh.args(["-o", "ControlMaster=no", "-o", "BatchMode=yes"]);
         ssh.args(OPTIONS).arg("-S").arg(&self.master.socket.0);
         self.login()
             .complete(&mut ssh, &format!("{sudo}{}", Session::marked(command)));
@@ -339,5 +345,11 @@ mod tests {
     async fn a_failure_has_its_message_without_escape_codes() {
         let error = run("printf 'no\\033 entry' >&2; exit 255", &["true"], None).await;
         assert_eq!(error.unwrap_err().to_string(), "no entry");
+    }
+
+    #[tokio::test]
+    async fn a_refused_login_shows_its_advice() {
+        let error = run("echo 'Please login as ubuntu'; exit 142", &["true"], None).await;
+        assert_eq!(error.unwrap_err().to_string(), "Please login as ubuntu");
     }
 }

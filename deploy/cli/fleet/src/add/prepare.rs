@@ -64,16 +64,35 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Returns whether the release has to be installed.
+    fn needs(&self, release: &Release) -> anyhow::Result<bool> {
+        // Only an upgrade may replace the program of a member.
+        let is_member = self.facts.has_membership
+            || !matches!(self.membership.local_node_state.as_str(), "" | "inactive");
+        if is_member && self.facts.installed.is_some() {
+            return Ok(false);
+        }
+        let program = release.program(self.facts.fitness()?)?;
+        let is_installed = self.facts.installed.as_ref() == Some(&program.digest);
+        Ok(!(is_installed && self.facts.has_unit && self.membership.is_inactive()))
+    }
+
+    /// Changes nothing on the machine.
+    pub(super) async fn fetch(&self, release: &Release) -> anyhow::Result<()> {
+        if self.row.settle(self.needs(release))? {
+            self.row.say("fetching the release");
+            self.row.settle(release.fetch(&self.facts).await)?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn prepare(&mut self, release: &Release) -> anyhow::Result<()> {
         self.membership = self.row.settle(self.start(release).await)?;
         Ok(())
     }
 
     async fn start(&self, release: &Release) -> anyhow::Result<Membership> {
-        // Only an upgrade may replace the program of a member.
-        let is_member = self.facts.has_membership
-            || !matches!(self.membership.local_node_state.as_str(), "" | "inactive");
-        if !is_member || self.facts.installed.is_none() {
+        if self.needs(release)? {
             self.install(release).await?;
         } else if self.membership.local_node_state.is_empty() {
             let started = self
@@ -111,12 +130,6 @@ impl<'a> Candidate<'a> {
     }
 
     async fn install(&self, release: &Release) -> anyhow::Result<()> {
-        let program = release.program(self.facts.fitness()?)?;
-        let is_installed = self.facts.installed.as_ref() == Some(&program.digest);
-        if is_installed && self.facts.has_unit && self.membership.is_inactive() {
-            return Ok(());
-        }
-
         install::stage(&self.shell, &self.facts, release, &self.row).await?;
         if !self.membership.is_inactive() {
             self.check_host().await?;

@@ -8,7 +8,7 @@ use shoal_client::Scope;
 use shoal_client::context::Context;
 use shoal_client::ssh::login::Login;
 use shoal_fleet::add::{Addition, Addresses, Restore};
-use shoal_fleet::release::Release;
+use shoal_fleet::release::{Own, Release};
 use shoal_fleet::selection;
 use shoal_provision::add::Role;
 
@@ -38,8 +38,8 @@ pub(super) struct AddArgs {
     /// Label for the nodes
     #[arg(short, long, value_name = "KEY=VALUE")]
     label: Vec<String>,
-    /// Install this folder of 'deploy/package' instead of this program
-    #[arg(long, value_name = "FOLDER")]
+    /// Install the release at this HTTPS address, or in this folder (default: that of this program)
+    #[arg(long, value_name = "ADDRESS|FOLDER")]
     release: Option<PathBuf>,
     /// Found a cluster although one is selected, and give its context this name
     #[arg(long, value_name = "NAME")]
@@ -90,11 +90,11 @@ struct RestoreFlags {
 }
 
 impl AddArgs {
-    pub(super) async fn run(self, host: &HostFlags, folder: &Path) -> anyhow::Result<()> {
-        let release = self
-            .release
-            .as_deref()
-            .map_or_else(Release::this_program, Release::open)?;
+    pub(super) async fn run(self, host: &HostFlags, folder: &Path, own: Own) -> anyhow::Result<()> {
+        let release = match &self.release {
+            Some(location) => Release::open(location).await?,
+            None => Release::own(own)?,
+        };
         let site = self.restore.read()?;
         let selected = match self.new.is_some() || site.is_some() {
             true => None,

@@ -4,12 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use futures::StreamExt as _;
-use rustix::fs::{CWD, FileType, Mode, XattrFlags, makedev, mknodat};
+use rustix::fs::{FileType, XattrFlags};
 use shoal_buildkit::fsutil::packet::PacketType;
 use shoal_buildkit::fsutil::{Packet, Stat};
 use tokio::sync::mpsc;
@@ -19,6 +19,7 @@ use tonic::{Status, Streaming};
 use crate::session::Turns;
 use crate::session::call::{Answers, failed};
 use crate::session::mode;
+use crate::special_file;
 
 /// Messages that wait for the thread that writes files.
 const WAITING_MESSAGES: usize = 64;
@@ -65,6 +66,9 @@ struct Writer {
     /// because they could lead out of the root.
     files: HashSet<Vec<u8>>,
     folders: HashSet<Vec<u8>>,
+    /// Devices and inodes of the received files and folders. macOS finds `a` under the name `A`, too, so a link of that
+    /// name would replace a known folder.
+    inodes: HashSet<(u64, u64)>,
     /// Folders in the order of their description. They get their modes last, because they may be read-only.
     unfinished: Vec<(PathBuf, Stat)>,
 }
@@ -79,6 +83,7 @@ impl Writer {
             is_listed: false,
             files: HashSet::new(),
             folders: HashSet::from([Vec::new()]),
+            inodes: HashSet::new(),
             unfinished: Vec::new(),
         }
     }
@@ -161,7 +166,11 @@ impl Writer {
         let unix_mode = unix_mode.ok_or_else(|| {
             Status::invalid_argument(format!("{} is of an unknown kind", path.display()))
         })?;
-        let kind = FileType::from_raw_mode(unix_mode);
+        let kind = mode::kind(unix_mode);
+        if inode(&path).is_ok_and(|inode| self.inodes.contains(&inode)) {
+            let text = format!("this file system takes {} for another name of the output", path.display());
+            return Err(Status::invalid_argument(text));
+        }
         make_room(&path, kind == FileType::Directory).map_err(unwritable)?;
         match kind {
             FileType::Directory => {
@@ -169,6 +178,7 @@ impl Writer {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                     made => made.map_err(unwritable)?,
                 }
+                self.inodes.insert(inode(&path).map_err(unwritable)?);
                 self.folders.insert(stat.path.to_vec());
                 self.unfinished.push((path, stat));
             }
@@ -186,6 +196,7 @@ impl Writer {
             }
             FileType::RegularFile => {
                 open(&path, true).map_err(unwritable)?;
+                self.inodes.insert(inode(&path).map_err(unwritable)?);
                 self.files.insert(stat.path.to_vec());
                 let file = None;
                 self.expected
@@ -194,10 +205,8 @@ impl Writer {
             }
             kind => {
                 let number = |part: i64| u32::try_from(part).unwrap_or_default();
-                let device = makedev(number(stat.devmajor), number(stat.devminor));
-                let mode = Mode::from_raw_mode(unix_mode);
-                mknodat(CWD, &path, kind, mode, device)
-                    .map_err(|error| unwritable(error.into()))?;
+                let device = (number(stat.devmajor), number(stat.devminor));
+                special_file::create(&path, kind, unix_mode, device).map_err(unwritable)?;
             }
         }
         Ok(())
@@ -231,6 +240,11 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+fn inode(path: &Path) -> io::Result<(u64, u64)> {
+    let found = path.symlink_metadata()?;
+    Ok((found.dev(), found.ino()))
 }
 
 /// Deletes what is at `path`, unless it is a folder and shall be one.

@@ -129,6 +129,10 @@ impl Failover {
         let mut others = Vec::from_iter((0..self.managers.len()).filter(|one| *one != preferred));
         let mut probes = FuturesUnordered::from_iter([probe(preferred)]);
         let mut failures = Failures::new();
+        let head_start = match self.has_chosen.load(Ordering::Acquire) {
+            true => 2 * self.ping_period,
+            false => PATIENCE,
+        };
 
         while !probes.is_empty() {
             tokio::select! {
@@ -137,7 +141,7 @@ impl Failover {
                     Ok(probe) => return Ok((index, probe)),
                     Err(error) => drop(failures.insert(index, error)),
                 },
-                () = sleep_until(start + PATIENCE), if !others.is_empty() => {}
+                () = sleep_until(start + head_start), if !others.is_empty() => {}
                 () = sleep_until(start + CHOICE_LIMIT) => break,
                 () = self.await_reporter(start, &failures) => break,
             }

@@ -21,6 +21,8 @@ use crate::client::{Client, Daemons, status_of};
 enum State {
     Working,
     Silent,
+    /// Takes two seconds for each answer, as over a slow login.
+    Slow,
     /// Closes each connection at its next request.
     Closing,
     /// Answers `/info`, and waits for a leader otherwise.
@@ -49,6 +51,10 @@ impl Fake {
         {
             state = *next;
             *self.state.lock() = state;
+        }
+
+        if state == State::Slow {
+            sleep(Duration::from_secs(2)).await;
         }
 
         let info = |id| json!({"Swarm": {"Cluster": {"ID": id}}});
@@ -216,7 +222,7 @@ async fn a_running_client_moves_with_its_reads() {
         State::Worker,
     ] {
         let cluster = Cluster::start(&[State::Working; 2]).await;
-        let client = cluster.client(Scope::Cluster);
+        let client = cluster.impatient_client();
         assert_eq!(reader(&client).await, 0);
 
         cluster.set(0, state);
@@ -227,6 +233,19 @@ async fn a_running_client_moves_with_its_reads() {
         cluster.set(1, state);
         assert_eq!(reader(&client).await, 0, "{state:?}");
     }
+}
+
+#[tokio::test]
+async fn a_running_client_stays_with_a_slow_manager() {
+    let cluster = Cluster::start(&[State::Working; 2]).await;
+    let client = cluster.client(Scope::Cluster);
+    assert_eq!(reader(&client).await, 0);
+
+    cluster.set(0, State::Slow);
+    assert_eq!(reader(&client).await, 0);
+    sleep(PATIENCE).await;
+    assert_eq!(write(&client).await.unwrap(), 0);
+    assert!(cluster.received(1).is_empty());
 }
 
 #[tokio::test]

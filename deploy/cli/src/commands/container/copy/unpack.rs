@@ -16,6 +16,8 @@ use bytes::{Buf as _, Bytes};
 use hyper::body::Incoming;
 use shoal_client::stream::Source;
 use tokio::sync::mpsc;
+use rustix::fs::FileType;
+use shoal_build_client::special_file;
 
 use super::plan::Plan;
 
@@ -196,20 +198,17 @@ fn unpack_entry(
 }
 
 fn make_special_file(header: &tar::Header, path: &Path, mode: u32) -> anyhow::Result<()> {
-    use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
-
     let kind = match header.entry_type() {
         tar::EntryType::Char => FileType::CharacterDevice,
         tar::EntryType::Block => FileType::BlockDevice,
         tar::EntryType::Fifo => FileType::Fifo,
         other => bail!("the archive contains an entry of the unknown type {other:?}"),
     };
-    let device = makedev(
+    let device = (
         header.device_major()?.unwrap_or(0),
         header.device_minor()?.unwrap_or(0),
     );
-    mknodat(CWD, path, kind, Mode::from_raw_mode(mode), device)?;
-    Ok(())
+    Ok(special_file::create(path, kind, mode, device)?)
 }
 
 /// Creates the missing parent directories of a name. Fails if a parent is a symbolic link.

@@ -12,7 +12,7 @@ use shoal_image::layer::apply::{Existing, Target, apply};
 use shoal_image::layer::stream::Limits;
 use shoal_image::pack::{Packer, XattrFilter};
 use shoal_image::tar::NoTap;
-use shoal_model::remap::IdMap;
+use shoal_host::remap::IdMap;
 use shoal_proto::error::{Failure, chain};
 
 use super::{

@@ -141,3 +141,16 @@ async fn an_archive_goes_into_its_file() {
         .collect();
     assert_eq!(known.len(), 1);
 }
+
+#[test]
+fn a_link_does_not_replace_a_folder_whose_name_differs_only_in_case() {
+    let root = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(root.path().to_owned(), mpsc::unbounded_channel().0);
+    writer.create(stat("a", FOLDER, "")).unwrap();
+    // Now the second name leads to the folder, as it does on a Mac.
+    std::fs::rename(root.path().join("a"), root.path().join("A")).unwrap();
+
+    let refusal = writer.create(stat("A", LINK, "/etc")).unwrap_err();
+    assert!(refusal.message().contains("another name"), "{refusal}");
+    assert!(root.path().join("A").symlink_metadata().unwrap().is_dir());
+}

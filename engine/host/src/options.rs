@@ -9,9 +9,9 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_kit::clock::{Clock, SystemClock};
+use shoal_model::{LogConfig, Ulimit};
 
 use crate::remap::IdMap;
-use crate::{LogConfig, Ulimit};
 
 /// Options of the engine.
 #[derive(Debug, Clone)]
