@@ -42,7 +42,9 @@ fn main() {
 /// Returns the `.git` folder of the checkout that contains this file.
 fn git_folder() -> Option<PathBuf> {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-    let sources = package.ancestors().find(|folder| folder.join("Cargo.lock").exists())?;
+    let sources = package
+        .ancestors()
+        .find(|folder| folder.join("Cargo.lock").exists())?;
     let git = sources.join(".git");
     if git.is_dir() {
         return Some(git);

@@ -25,6 +25,17 @@ build() {
   export SHOAL_BINARY
 }
 
+# Makes a release of the debug build, which the live tests publish on a test host.
+build_release() {
+  SHOAL_TEST_RELEASE=$(target_folder)/test-release
+  export SHOAL_TEST_RELEASE
+  [ ! "$SHOAL_TEST_RELEASE/SHA256SUMS" -nt "$SHOAL_BINARY" ] || return 0
+  say "release for the tests"
+  SHOAL_NO_PIE=1 RUSTC_WORKSPACE_WRAPPER=clippy-driver SHOAL_CLIENT_BUILD="--workspace --bins --test live" \
+    SHOAL_GLIBC=$(getconf GNU_LIBC_VERSION | cut -d' ' -f2) DPKG_DEB_COMPRESSOR_TYPE=none \
+    deploy/release https://releases.test/v1 "$SHOAL_TEST_RELEASE" >/dev/null
+}
+
 # Builds the tests while their packages are installed, and starts a command beside both: prepare_live COMMAND...
 prepare_live() {
   local installing
@@ -36,6 +47,7 @@ prepare_live() {
   need_live &
   installing=$!
   build
+  build_release
   wait "$installing"
   # Everything is there now, but the variables were set in another process.
   need_live
@@ -134,9 +146,14 @@ lints() {
   need_script_tools
   step clippy has_no_warnings
   step format cargo fmt --all --check
-  step shellcheck shellcheck .ci/run deploy/{debian/{postinst,postrm,prerm},package,quickstart} \
+  step shellcheck shellcheck .ci/run deploy/{debian/{postinst,postrm,prerm},install.sh,package,quickstart,release} \
     tests/{run,*.sh,vm,vm-*} tests/builds/toolchain/bin/* deploy/provision/src/*.sh tests/machines/* \
     deploy/examples/{import-busybox,*/*.sh}
+  if has micromamba; then
+    step workflows "$(from_conda actionlint=1.7)/bin/actionlint"
+  else
+    skips+=("workflows: needs actionlint, which only micromamba installs")
+  fi
   step "dashboard: types, lints, format and libraries" npm --prefix deploy/dashboard run --silent check
   step "dashboard: unit tests" npm --prefix deploy/dashboard test --silent
   step "licenses and sources" cargo deny --log-level error --locked check licenses bans sources

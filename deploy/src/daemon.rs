@@ -1,6 +1,7 @@
 //! `shoal daemon`: runs one node. Only this module connects the engine, the agent, the manager and
 //! the HTTP API with each other.
 
+mod access;
 mod backups;
 pub(crate) mod doctor;
 mod dump;
@@ -90,19 +91,13 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings, &listeners).await?;
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
-    let describe = describer(engine.clone());
     let reloader = Arc::new(Reloader::new(
         options,
         engine.clone(),
         Arc::clone(&facts),
         log_level,
     ));
-    let reload = reloader
-        .on_thread()
-        .context("cannot start the thread for reloads")?;
-    let folder = engine.options().exec_root.clone();
-    let signals =
-        tokio::spawn(signals.obey(shutdown.clone(), reload, Arc::clone(&describe), folder));
+    let signals = obey(signals, &reloader, &engine, &shutdown)?;
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let worker = shoal_backup::Worker::new(engine.clone());
@@ -113,17 +108,25 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let operations = operations::start(&engine, &node, advisories, &servers, &shutdown);
     let audit_log = Arc::clone(&operations.audit_log);
     metrics::start(metrics, &engine, &node, &operations, &shutdown);
+    let (late_listeners, user_endpoint) = access::start(
+        &node_cell,
+        &settings,
+        user_endpoint,
+        &servers.findings,
+        &shutdown,
+    );
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
         operations,
         listeners,
+        late_listeners,
         manager_streams,
         user_endpoint,
         shutdown: shutdown.clone(),
         version: version_info(),
         facts,
-        dump: describe,
+        dump: describer(engine.clone()),
         examine_host: doctor::examiner(given, &reloader, &engine, &node, &servers),
         entropy: Entropy::from_system(),
     });
@@ -134,6 +137,25 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     drop(registry.await);
     signals.abort();
     Ok(())
+}
+
+fn obey(
+    signals: Signals,
+    reloader: &Arc<Reloader>,
+    engine: &Engine,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<tokio::task::JoinHandle<()>> {
+    let reload = reloader
+        .on_thread()
+        .context("cannot start the thread for reloads")?;
+    let folder = engine.options().exec_root.clone();
+    let describe = describer(engine.clone());
+    Ok(tokio::spawn(signals.obey(
+        shutdown.clone(),
+        reload,
+        describe,
+        folder,
+    )))
 }
 
 fn describer(engine: Engine) -> Dump {

@@ -1,8 +1,10 @@
 //! `shoal`, the only binary of the platform. The program name and the first argument select whether
-//! the process is a container's shim or init, the network companion, the proxy of routes, the daemon or a client command.
+//! the process is a container's shim or init, the network companion, the proxy of routes, the dashboard's
+//! server, the daemon or a client command.
 
 mod command;
 mod daemon;
+mod dashboard_server;
 mod import_step;
 mod machine_step;
 mod registry;
@@ -26,6 +28,7 @@ fn run(arguments: Vec<OsString>) -> i32 {
         [verb, rest @ ..] if verb == "shim" => shoal_engine::shim::main(rest),
         [verb, rest @ ..] if verb == "companion" => shoal_engine::companion::main(rest),
         [verb, rest @ ..] if verb == "proxy" => shoal_proxy::main(rest),
+        [verb, host] if verb == dashboard_server::VERB => dashboard_server::main(host),
         // Scripts may start this binary under the name `dockerd`, as in `dockerd --data-root …`.
         rest if is_named("dockerd") => {
             let as_dockerd = format!("--{}", daemon::AS_DOCKERD);

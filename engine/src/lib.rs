@@ -55,9 +55,9 @@ pub mod usage;
 pub mod volume;
 
 pub use engine::Engine;
-pub use shoal_image::{self as image, snapshot};
 pub use shoal_host::options::{self, EngineOptions};
 pub use shoal_host::remap;
+pub use shoal_image::{self as image, snapshot};
 pub use shoal_model as model;
 pub use shoal_network::{self as network, companion};
 pub use shoal_registry as registry;

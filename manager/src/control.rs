@@ -21,6 +21,7 @@ use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::note::Note;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;
@@ -53,6 +54,8 @@ pub(crate) struct Forwarded {
     /// The author of the revisions that the request makes; empty if it has none. Older leaders skip the field.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) author: String,
+    #[serde(default, skip_serializing_if = "Note::is_empty")]
+    pub(crate) note: Note,
 }
 
 /// Result of one attempt to execute a request.
@@ -126,7 +129,7 @@ impl Inner {
         &self,
         request: impl Into<Arc<ControlRequest>>,
     ) -> impl Future<Output = Result<ControlResponse, Failure>> {
-        self.control_as(String::new(), request.into(), None)
+        self.control_as(String::new(), Note::default(), request.into(), None)
     }
 
     /// Executes a request, on this manager or on the current leader. With a `term`, it is executed only while this
@@ -134,6 +137,7 @@ impl Inner {
     pub(crate) async fn control_as(
         &self,
         author: String,
+        note: Note,
         request: Arc<ControlRequest>,
         term: Option<u64>,
     ) -> Result<ControlResponse, Failure> {
@@ -145,6 +149,7 @@ impl Inner {
             id,
             request,
             author,
+            note,
         };
         let mut encoded = None;
         let mut reason = String::new();
@@ -306,8 +311,13 @@ impl Inner {
             }
 
             retire_tokens(&state.store, &mut changes);
-            revision::attribute(&state.store, &mut changes, &forwarded.author, context.now);
-            let (request, author) = (&*forwarded.request, &forwarded.author);
+            let Forwarded {
+                request,
+                author,
+                note,
+                ..
+            } = forwarded;
+            revision::attribute(&state.store, &mut changes, author, note, context.now);
             retention_floors::note(&state.store, request, author, &mut changes);
             route_guards::note(&state.store, request, author, &mut changes);
 

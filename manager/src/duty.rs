@@ -22,6 +22,7 @@ use futures::FutureExt;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::note::{MANAGERS, Note};
 use shoal_proto::time::Timestamp;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -30,8 +31,6 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::outside::{Authority, Events, Outside, Rebuff, async_trait};
 use crate::handle::ManagerHandle;
 
-/// The author of the changes that no user has asked for.
-pub const AUTHOR: &str = "node:manager";
 const PERIOD: Duration = Duration::from_secs(1);
 /// A job that could not store its result is still due, and would otherwise repeat at once.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
@@ -88,8 +87,11 @@ struct Work {
 }
 
 async fn write(manager: &ManagerHandle, request: ControlRequest) -> Result<(), Failure> {
-    let author = AUTHOR.to_owned();
-    manager.control_as(author, request).await.map(drop)
+    let author = MANAGERS.to_owned();
+    manager
+        .control_as(author, Note::default(), request)
+        .await
+        .map(drop)
 }
 
 /// The plan of a duty that has one job in each period, if its condition holds.

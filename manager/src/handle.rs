@@ -11,6 +11,7 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::note::Note;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;
@@ -85,17 +86,19 @@ impl ManagerHandle {
     /// Executes a request, on this manager or on the current leader. Fails if the request is
     /// refused, or if there is no leader for some seconds.
     pub async fn control(&self, request: ControlRequest) -> Result<ControlResponse, Failure> {
-        self.control_as(String::new(), request).await
+        self.control_as(String::new(), Note::default(), request)
+            .await
     }
 
-    /// Executes a request as [`Self::control`] does, and names `author` in the revisions that it makes.
+    /// Executes a request as [`Self::control`] does, and puts `author` and `note` into the revisions that it makes.
     pub async fn control_as(
         &self,
         author: String,
+        note: Note,
         request: ControlRequest,
     ) -> Result<ControlResponse, Failure> {
         self.inner
-            .control_as(author, Arc::new(request), self.term)
+            .control_as(author, note, Arc::new(request), self.term)
             .await
     }
 

@@ -1,5 +1,7 @@
 //! The faults that a node finds on its own machine.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// Each change is a write to the store, so no field holds a figure that keeps moving.
@@ -21,4 +23,7 @@ pub struct Ailments {
     /// The largest users of a nearly full disk, with their bytes. The node measures them only every few minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disk_users: Vec<(String, u64)>,
+    /// The reasons why a manager does not serve users or the dashboard, by the label of the setting.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_errors: BTreeMap<String, String>,
 }

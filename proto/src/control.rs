@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::autoscale::Step;
 use crate::backup::BackupRequest;
 use crate::certificate::CertificateRequest;
+use crate::dashboard::SessionChange;
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
 use crate::image::{ImageReport, Tag};
 use crate::object::{
@@ -144,6 +145,10 @@ pub enum ControlRequest {
     GrantHosts {
         user: String,
         hosts: BTreeSet<String>,
+    },
+    ChangeSessions {
+        user: String,
+        change: Box<SessionChange>,
     },
     /// Connects a container to a network. Only the container's own node sends this request; it is
     /// not part of the user API. A repeated request returns the existing attachment with the new

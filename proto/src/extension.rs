@@ -17,6 +17,7 @@
 //! `shoal.NAME`, which the flag `--NAME` sets. The API parses the labels into typed fields, and planners read
 //! only these.
 
+pub mod access;
 pub mod backups;
 mod cluster;
 pub mod host;

@@ -134,6 +134,8 @@ pub enum Feature {
     Alone,
     /// Nodes report their ailments, and keep the logs of deleted tasks.
     Upkeep,
+    /// Revisions have notes, and the cluster serves the dashboard and opens the port for users.
+    Teams,
 }
 
 impl Feature {
@@ -194,7 +196,8 @@ impl Feature {
             | Self::GuardedPayloads
             | Self::SoundBackups
             | Self::Alone
-            | Self::Upkeep => 5,
+            | Self::Upkeep
+            | Self::Teams => 5,
         }
     }
 

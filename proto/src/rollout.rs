@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, ServiceId, TaskId};
+use crate::note::Note;
 use crate::object::Service;
 use crate::requests;
 use crate::spec::{PortConfig, ServiceSpec};
@@ -188,6 +189,8 @@ pub struct Revision {
     /// The caller's name as in the audit; empty if it is unknown.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub author: String,
+    #[serde(skip_serializing_if = "Note::is_empty")]
+    pub note: Note,
     /// For the current revision, this is the state at the last request. The update status may be newer.
     pub outcome: Outcome,
     /// Reason of a failure, as text for users.
@@ -237,5 +240,14 @@ impl Service {
 
     pub fn is_rebalancing(&self) -> bool {
         self.rebalance.as_ref().is_some_and(|last| last.is_running)
+    }
+}
+
+impl crate::object::Service {
+    /// Returns the newest revision up to a time that a caller has made. An automatic rollback has only undone it.
+    pub fn last_change(&self, until: Timestamp) -> Option<&Revision> {
+        let former = self.history.iter().map(|former| &former.revision);
+        let mut all = former.chain(&self.revision);
+        all.rfind(|one| one.created_at <= until && one.author != crate::note::MANAGERS)
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::guard::{CLOSED_PATH, Gate, Guard, Users, parse_users};
 pub use self::parse::{parse_host, parse_routes, parse_subnet};
 use crate::certificate::{AcmeSpec, KeyPair};
-use crate::id::{ServiceId, TaskId};
+use crate::id::{NodeId, ServiceId, TaskId};
 
 pub const HTTP_PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
@@ -162,6 +162,9 @@ pub struct RouteRecord {
     /// Whether no task serves, but one is on its way. Requests then wait longer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_starting: bool,
+    /// The nodes that answer in place of tasks. Only the dashboard has any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub managers: Vec<NodeId>,
 }
 
 impl RouteRecord {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ConfigId, NetworkId, SecretId, ServiceId, StackId};
+use crate::note::Note;
 use crate::object::Meta;
 use crate::spec::ServiceSpec;
 use crate::time::Timestamp;
@@ -66,6 +67,8 @@ pub struct StackRevision {
     /// The caller of the last deployment, named as in the audit; empty if it is unknown.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub author: String,
+    #[serde(skip_serializing_if = "Note::is_empty")]
+    pub note: Note,
     /// Time when the images were chosen. A rollback keeps it, so that old images do not hide later builds.
     pub images_since: Timestamp,
     pub spec: Arc<StackSpec>,

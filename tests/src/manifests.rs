@@ -23,9 +23,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("shoal-engine-sys", &[]),
     ("shoal-copier", &["shoal-engine-sys"]),
+    ("shoal-model", &["shoal-proto"]),
     (
-        "shoal-model",
-        &["shoal-proto", "shoal-kit", "shoal-engine-sys"],
+        "shoal-host",
+        &[
+            "shoal-proto",
+            "shoal-kit",
+            "shoal-engine-sys",
+            "shoal-model",
+        ],
     ),
     (
         "shoal-image",
@@ -35,6 +41,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
+            "shoal-host",
             "shoal-syntax",
         ],
     ),
@@ -49,6 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
+            "shoal-host",
             "shoal-wireguard",
         ],
     ),
@@ -91,6 +99,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
+            "shoal-host",
             "shoal-image",
             "shoal-registry",
             "shoal-buildkit",
@@ -106,6 +115,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
+            "shoal-host",
             "shoal-image",
             "shoal-network",
             "shoal-runtime",
@@ -166,7 +176,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("shoal-doctor", &["shoal-proto"]),
     ("shoal-provision", &["shoal-api-types", "shoal-proto"]),
-    ("shoal-dashboard", &["shoal-kit"]),
+    ("shoal-dashboard", &["shoal-kit", "shoal-proto"]),
+    ("shoal-client-program", &["shoal-cli", "shoal-render"]),
     ("shoal-client", &["shoal-api-types", "shoal-provision"]),
     ("shoal-render", &["shoal-proto", "shoal-doctor"]),
     (
@@ -258,6 +269,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-render",
             "shoal-fleet",
             "shoal-lab",
+            "shoal-dashboard",
             "shoal-provision",
             "shoal-api-types",
             "shoal-copier",
@@ -296,6 +308,7 @@ const ENGINE_LIBRARY: &[&str] = &[
     "shoal-kit",
     "shoal-engine-sys",
     "shoal-model",
+    "shoal-host",
 ];
 
 /// Dependencies that only generated code uses.
@@ -397,6 +410,40 @@ fn only_admission_sends_requests_to_the_leader() {
 
     assert_eq!(calls("operations/src/admission.rs"), 1);
     assert_eq!(["operations/src", "api/src", "src"].map(calls), [1, 0, 0]);
+}
+
+/// `tests/run macos` compiles the client for a Mac. This test needs no second compiler, and so is part of each check.
+#[test]
+fn the_client_uses_no_crate_that_needs_linux() {
+    const OF_LINUX: [&str; 6] = [
+        "shoal-engine-sys",
+        "libseccomp",
+        "libc",
+        "oci-spec",
+        "gotatun",
+        "inotify",
+    ];
+    let packages = packages();
+    let mut reached = vec!["shoal-client-program"];
+    let mut next = 0;
+    while let Some(name) = reached.get(next).copied() {
+        let found = packages.iter().filter(|package| package.name == name);
+        for used in found
+            .flat_map(|package| &package.dependencies)
+            .filter(|used| used.kind == "normal")
+        {
+            assert!(
+                !OF_LINUX.contains(&used.name.as_str()),
+                "{name} brings {} into the client",
+                used.name
+            );
+            if !reached.contains(&used.name.as_str()) {
+                reached.push(&used.name);
+            }
+        }
+        next += 1;
+    }
+    assert!(reached.contains(&"shoal-model"), "{reached:?}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use shoal_operations::exposure::Monitor;
 use shoal_operations::policy::Checker;
 use shoal_operations::requests::Counters;
 use shoal_operations::usage::services::Recorder;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::log_origins::NamedTasks;
 use crate::outputs::Outputs;
@@ -86,7 +86,7 @@ pub(crate) struct Context {
     pub engine: Engine,
     pub node: Arc<dyn NodeControl>,
     pub operations: Operations,
-    pub user_endpoint: Option<UserEndpoint>,
+    pub user_endpoint: watch::Receiver<Option<UserEndpoint>>,
     pub version: VersionInfo,
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,

@@ -23,7 +23,7 @@ use http::HeaderValue;
 use shoal_engine::Engine;
 use shoal_kit::byte_stream::ByteStream;
 use shoal_kit::entropy::Entropy;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 mod access;
@@ -53,7 +53,7 @@ mod websocket;
 
 pub use context::{DaemonFacts, Dump, ExamineAlone, ExamineHost, Operations, VersionInfo};
 pub use error::ApiError;
-pub use server::{Listener, TlsClient, TlsPolicy};
+pub use server::{LateListener, Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;
 pub use user_endpoint::UserEndpoint;
 pub use version::ApiVersion;
@@ -66,10 +66,12 @@ pub struct ApiOptions {
     pub operations: Operations,
     /// Sockets to serve, which the daemon has already bound.
     pub listeners: Vec<Listener>,
+    /// Further sockets. Their tokens must be children of `shutdown`.
+    pub late_listeners: mpsc::Receiver<LateListener>,
     /// Streams on which the managers ask about this node and its tasks.
     pub manager_streams: mpsc::Receiver<ByteStream>,
     /// `None` if no listener accepts users.
-    pub user_endpoint: Option<UserEndpoint>,
+    pub user_endpoint: watch::Receiver<Option<UserEndpoint>>,
     pub shutdown: CancellationToken,
     pub version: VersionInfo,
     /// Options of the daemon that `info` shows.
@@ -112,6 +114,11 @@ pub async fn serve(options: ApiOptions) {
 
     tokio::join!(
         remote::serve(context, options.manager_streams, options.shutdown.clone()),
-        server::run(server, options.listeners, options.shutdown),
+        server::run(
+            server,
+            options.listeners,
+            options.late_listeners,
+            options.shutdown
+        ),
     );
 }

@@ -8,10 +8,11 @@ use crate::audit::Record;
 use crate::body::RequestBody;
 use crate::client::{Adaptation, Program};
 use crate::error::ApiError;
-use crate::query::Query;
+use crate::query::{self, Query};
 use crate::server::Upgrade;
 use crate::version::ApiVersion;
 use shoal_engine::model::go_json::{self, Folded, JsonError, Tree};
+use shoal_proto::note::Note;
 
 /// Longest JSON body in bytes. The longest valid one creates a config of 1000 KiB in base64.
 pub(crate) const JSON_LIMIT_BYTES: usize = 4 << 20;
@@ -44,6 +45,15 @@ impl Request {
             .get(name)
             .and_then(|value| value.to_str().ok())
             .unwrap_or("")
+    }
+
+    /// Returns the note for the revisions that the request makes. A user is known, and needs no claim.
+    pub(crate) fn note(&self) -> Result<Note, ApiError> {
+        let claim = match self.caller {
+            Caller::User(_) => String::new(),
+            _ => query::decode(self.header("shoal-author"), false),
+        };
+        Ok(Note::new(self.query.text("message"), &claim)?)
     }
 
     pub(crate) fn wants(&self, adaptation: Adaptation) -> bool {

@@ -9,7 +9,7 @@ use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
     backups, cluster, http_routes, jobs, join_tokens, logs, managers, nodes, payloads, problems,
-    rollouts, services, stacks, summary, tasks, users, volumes as cluster_volumes, why,
+    rollouts, services, sessions, stacks, summary, tasks, users, volumes as cluster_volumes, why,
 };
 
 type Route = crate::router::Route<Context>;
@@ -46,6 +46,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(image_routes());
     routes.extend(network_and_volume_routes());
     routes.extend(cluster_routes());
+    routes.extend(session_routes());
     routes.extend(object_routes());
     routes.extend(task_routes());
     routes.extend(stack_routes());
@@ -295,19 +296,29 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/join-tokens", AdminRead => join_tokens::list_tokens),
         route!(POST "/shoal/v1/join-tokens", Admin => join_tokens::create_token),
         route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => join_tokens::remove_token),
-        route!(GET "/shoal/v1/doctor", AdminRead => doctor::report),
+        route!(GET "/shoal/v1/doctor", Oversee => doctor::report),
         route!(GET "/shoal/v1/managers", Read => managers::list),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),
         route!(POST "/shoal/v1/users/{id}/route-hosts", Admin => users::change_hosts),
         route!(DELETE "/shoal/v1/users/{id}", Admin => users::remove),
-        route!(GET "/shoal/v1/audit", AdminRead => audit::routes::list),
+        route!(GET "/shoal/v1/audit", Oversee => audit::routes::list),
         route!(GET "/nodes", Read => nodes::list),
         route!(GET "/nodes/{id}", Read => nodes::inspect),
         route!(POST "/nodes/{id}/update", Admin => nodes::update),
         route!(GET "/shoal/v1/nodes/{id}/drain", Read => rollouts::drain_status),
         route!(POST "/shoal/v1/nodes/{id}/drain", Admin => rollouts::drain),
         route!(DELETE "/nodes/{id}", Admin => nodes::remove),
+    ]
+}
+
+fn session_routes() -> Vec<Route> {
+    vec![
+        route!(POST "/shoal/v1/users/{id}/link", OwnUser => sessions::link),
+        route!(DELETE "/shoal/v1/users/{id}/sessions", OwnUser => sessions::end),
+        route!(GET "/shoal/v1/dashboard/sessions", Read => sessions::list),
+        route!(POST "/shoal/v1/dashboard/sign-in", SignIn => sessions::sign_in),
+        route!(POST "/shoal/v1/dashboard/sign-out", SignOut => sessions::sign_out),
     ]
 }
 

@@ -17,7 +17,7 @@ use rustix::net::sockopt;
 use shoal_proto::error::{Failure, chain};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -69,13 +69,19 @@ pub enum Listener {
     Tcp(TcpListener),
     /// TCP with TLS. The policy decides which clients are accepted.
     Tls(TcpListener, Arc<dyn TlsPolicy>),
+    /// A unix socket for the dashboard's server, whose requests bring the secrets of browsers.
+    Dashboard(UnixListener),
 }
+
+/// A listener that a setting of the cluster has opened. The token closes it, with its connections.
+pub type LateListener = (Listener, CancellationToken);
 
 /// Serves all listeners until `shutdown` is cancelled, and then completes the responses in
 /// progress.
 pub(crate) async fn run<C: Directory>(
     server: Server<C>,
     listeners: Vec<Listener>,
+    mut later: mpsc::Receiver<LateListener>,
     shutdown: CancellationToken,
 ) {
     let server = Arc::new(server);
@@ -88,7 +94,14 @@ pub(crate) async fn run<C: Directory>(
             shutdown.clone(),
         )
     });
-    futures::future::join_all(loops).await;
+    let follow_settings = async {
+        while let Some(Some((listener, closing))) = shutdown.run_until_cancelled(later.recv()).await
+        {
+            let server = Arc::clone(&server);
+            connections.spawn(accept_loop(listener, server, connections.clone(), closing));
+        }
+    };
+    tokio::join!(futures::future::join_all(loops), follow_settings);
     connections.close();
     connections.wait().await;
 }
@@ -130,7 +143,7 @@ async fn accept_loop<C: Directory>(
 }
 
 enum Accepted {
-    Ready(Box<dyn Transport>, Caller),
+    Ready(Box<dyn Transport>, Peer),
     Tls(TcpStream, Arc<dyn TlsPolicy>),
 }
 
@@ -138,7 +151,7 @@ impl Accepted {
     /// Returns `None` if the TLS handshake fails.
     async fn open(self) -> Option<(Box<dyn Transport>, Peer)> {
         match self {
-            Self::Ready(stream, caller) => Some((stream, Peer::Known(caller))),
+            Self::Ready(stream, peer) => Some((stream, peer)),
             Self::Tls(stream, policy) => {
                 let (stream, peer) = handshake::accept(stream, &*policy).await?;
                 Some((Box::new(stream), peer))
@@ -159,11 +172,16 @@ async fn accept(
         Listener::Unix(listener, _) => {
             let (stream, _) = listener.accept().await?;
             let uid = stream.peer_cred().ok().map(|peer| peer.uid());
-            Accepted::Ready(Box::new(stream), Caller::Socket { uid })
+            Accepted::Ready(Box::new(stream), Peer::Known(Caller::Socket { uid }))
         }
-        Listener::Tcp(listener) => {
-            Accepted::Ready(Box::new(accept_tcp(listener).await?), Caller::Tcp)
+        Listener::Dashboard(listener) => {
+            let (stream, _) = listener.accept().await?;
+            Accepted::Ready(Box::new(stream), Peer::Dashboard(Default::default()))
         }
+        Listener::Tcp(listener) => Accepted::Ready(
+            Box::new(accept_tcp(listener).await?),
+            Peer::Known(Caller::Tcp),
+        ),
         Listener::Tls(listener, policy) => {
             Accepted::Tls(accept_tcp(listener).await?, Arc::clone(policy))
         }
@@ -368,7 +386,7 @@ impl<C: Directory> Server<C> {
             action: route.action,
             params: &mut params,
         };
-        let (caller, record) = self.admit(peer, target).await?;
+        let (caller, record) = self.admit(peer, request.headers(), target).await?;
 
         let mut query = Query::parse(request.uri().query().unwrap_or(""));
         let outlives_client = outlives_client(&method, path);
@@ -424,7 +442,7 @@ impl<C: Directory> Server<C> {
             params: &mut [],
         };
 
-        match self.admit(peer, target).await {
+        match self.admit(peer, request.headers(), target).await {
             Ok((_, record)) => {
                 record.finish(Ok(http::StatusCode::OK));
                 (self.grpc)(request).await
@@ -434,8 +452,13 @@ impl<C: Directory> Server<C> {
     }
 
     /// Identifies the caller, checks its rights and begins its record. Every request passes here before its handler.
-    async fn admit(&self, peer: &Peer, target: Target<'_>) -> Result<(Caller, Record), ApiError> {
-        let identity = peer.identify(&*self.context).await;
+    async fn admit(
+        &self,
+        peer: &Peer,
+        headers: &http::HeaderMap,
+        target: Target<'_>,
+    ) -> Result<(Caller, Record), ApiError> {
+        let identity = peer.identify(&*self.context, headers).await;
         let caller = identity.as_ref().ok().map(|identity| &identity.caller);
         let record = match &self.auditor {
             Some(auditor) => auditor.begin(peer, caller, &target).await,

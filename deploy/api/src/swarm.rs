@@ -19,6 +19,7 @@ pub(crate) mod payloads;
 pub(crate) mod problems;
 pub(crate) mod rollouts;
 pub(crate) mod services;
+pub(crate) mod sessions;
 pub(crate) mod stacks;
 pub(crate) mod summary;
 pub(crate) mod task_events;

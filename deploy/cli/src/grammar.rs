@@ -3,6 +3,7 @@
 use clap::{Command, Parser, Subcommand};
 use shoal_client::Scope;
 
+use crate::Grammar;
 use crate::commands::advisory::AdvisoryArgs;
 use crate::commands::audit::AuditArgs;
 use crate::commands::builder::BuilderArgs;
@@ -28,7 +29,6 @@ use crate::commands::{
     system, volume,
 };
 use crate::parse::host::{HostFlags, config_folder};
-use crate::Grammar;
 
 /// A container platform: run containers on one machine and services on a cluster
 #[derive(Debug, Parser)]
@@ -152,17 +152,15 @@ enum TopCommand {
 
 impl Cli {
     /// Runs the command.
-    pub(super) async fn run(
-        self,
-        grammar: Grammar,
-        scope: Scope,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn run(self, grammar: Grammar, scope: Scope) -> anyhow::Result<()> {
         let folder = config_folder(self.config);
         // These commands need no daemon, so they also work if the selected context is missing.
         let command = match self.command {
             TopCommand::Completion(args) => return args.run(grammar.command()).await,
             TopCommand::Context(args) => return args.run(&self.host, &folder),
-            TopCommand::Machine(args) => return Box::pin(args.run(&self.host, &folder, grammar.own)).await,
+            TopCommand::Machine(args) => {
+                return Box::pin(args.run(&self.host, &folder, grammar.own)).await;
+            }
             TopCommand::Man(args) => return args.run(grammar.command()),
             command => command,
         };
@@ -175,7 +173,9 @@ impl Cli {
             TopCommand::Config(args) => args.run(context, Kind::Config).await,
             TopCommand::Secret(args) => args.run(context, Kind::Secret).await,
             TopCommand::Container(args) => args.run(context).await,
-            TopCommand::Dashboard(args) => args.run(context).await,
+            TopCommand::Dashboard(args) => {
+                args.run(context, self.host.context_name(&folder)?).await
+            }
             TopCommand::Doctor(args) => args.run(context, grammar.examine).await,
             TopCommand::Events(args) => args.run(context).await,
             TopCommand::History(args) => args.run(context).await,

@@ -31,16 +31,17 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use futures::future::LocalBoxFuture;
 use shoal_client::ssh::session;
 use shoal_render::exit::Exit;
 use shoal_render::output;
-use futures::future::LocalBoxFuture;
 
+pub use commands::dashboard::pass_on;
 pub use commands::doctor::ExamineMachine;
 pub use commands::swarm::import::create_image;
-pub use shoal_fleet::release::Own;
 use grammar::Cli;
 use parse::flags;
+pub use shoal_fleet::release::Own;
 
 /// Exit code of a usage error. Docker uses the same code.
 const USAGE: i32 = 125;
@@ -132,10 +133,12 @@ impl Grammar {
     /// The box has the commands compiled in this crate, and not again in each program.
     pub fn run(self, matches: &ArgMatches) -> LocalBoxFuture<'_, i32> {
         let scope = parse::scope::of(matches);
-        Box::pin(async move { match Cli::from_arg_matches(matches) {
-            Ok(cli) => exit_code(cli.run(self, scope).await),
-            Err(error) => print(&error),
-        }})
+        Box::pin(async move {
+            match Cli::from_arg_matches(matches) {
+                Ok(cli) => exit_code(cli.run(self, scope).await),
+                Err(error) => print(&error),
+            }
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 pub(crate) mod flags;
 pub(crate) mod host;
 pub(crate) mod limit;
+pub(crate) mod message;
 pub(crate) mod mount;
 pub(crate) mod optional;
 pub(crate) mod pair;

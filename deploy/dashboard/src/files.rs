@@ -9,6 +9,7 @@ use crate::session::new_secret;
 static FILES: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 const PAGE: &str = include_str!("../web/index.html");
+const SIGN_IN_PAGE: &str = include_str!("../web/sign-in.html");
 
 /// The nonce admits the import map and the terminal's style sheets. Without trusted types, no
 /// script can turn a text into HTML.
@@ -19,18 +20,22 @@ const POLICY: &str = "default-src 'none'; script-src 'self' 'nonce-NONCE'; \
 
 pub(crate) fn find(path: &str) -> Option<Response> {
     if path == "/" {
-        return Some(page());
+        return Some(page(PAGE));
     }
 
     let (_, content_type, content) = FILES.iter().find(|(known, ..)| *known == path)?;
     Some(response::full(content_type, *content))
 }
 
-fn page() -> Response {
+pub(crate) fn sign_in_page() -> Response {
+    page(SIGN_IN_PAGE)
+}
+
+fn page(text: &str) -> Response {
     let nonce = new_secret();
     let policy = HeaderValue::try_from(POLICY.replace("NONCE", &nonce)).expect("ASCII");
 
-    let mut response = response::full("text/html; charset=utf-8", PAGE.replace("NONCE", &nonce));
+    let mut response = response::full("text/html; charset=utf-8", text.replace("NONCE", &nonce));
     response
         .headers_mut()
         .insert(header::CONTENT_SECURITY_POLICY, policy);

@@ -1,4 +1,5 @@
-//! The dashboard: web pages, and the server on loopback that connects them to the API.
+//! The dashboard: web pages, and the server that connects them to the API. It runs in `shoal dashboard` on loopback,
+//! or on the managers behind a route (`hosted.rs`, where nothing but signing in is open).
 //!
 //! | route | purpose | needs the token |
 //! |---|---|---|
@@ -6,10 +7,11 @@
 //! | `POST /session` | trades the code of a link for the token | no |
 //! | `/api/PATH` | one of the API's routes in `routes.rs` | yes |
 //! | `GET /stream/PATH` | events, logs, a terminal or the run of a backup, as a websocket | yes |
+//! | `GET /about` | the name of the cluster | yes |
 //! | `POST /edit` | an [`Edit`] | yes |
 //!
 //! ## Design notes
-//! - The server runs in the command line and has only the rights of its context. The daemon checks
+//! - The server has only the rights of its context, or of the browser's session. The daemon checks
 //!   each request, so neither the server nor the pages enforce roles.
 //! - Browsers send a cookie to all ports of a host, and so to the servers of other local users. The
 //!   pages therefore keep the token in the storage of their origin, and send it in a header.
@@ -19,7 +21,9 @@
 //!   Node.js. `web/main.js` is their entry.
 
 mod backend;
+mod budget;
 mod files;
+mod hosted;
 mod origin;
 mod response;
 mod routes;
@@ -27,6 +31,6 @@ mod server;
 mod session;
 mod stream;
 
-pub use backend::{Backend, Call, Edit};
+pub use backend::{Backend, Call, Edit, Response};
 pub use response::Error;
 pub use server::Dashboard;

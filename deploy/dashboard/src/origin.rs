@@ -13,16 +13,24 @@ pub(crate) fn header<'a, B>(request: &'a Request<B>, name: &str) -> &'a str {
     value.and_then(|value| value.to_str().ok()).unwrap_or("")
 }
 
-/// Checks `Host` and `Origin`. The port is free, because `ssh -L` may forward another one.
+/// Checks a request for the server on loopback.
 pub(crate) fn check<B>(request: &Request<B>) -> Result<(), Error> {
+    check_for(request, "http://", &HOSTS)
+}
+
+/// Checks `Host` and `Origin`. The port is free, because `ssh -L` or a balancer may forward another one.
+pub(crate) fn check_for<B>(
+    request: &Request<B>,
+    scheme: &str,
+    hosts: &[&str],
+) -> Result<(), Error> {
     let host = header(request, "host");
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => host,
     };
-    if !HOSTS.contains(&name) {
-        let message =
-            format!("refused a request for the host {host:?}: use 127.0.0.1 or localhost");
+    if !hosts.contains(&name) {
+        let message = format!("refused a request for the host {host:?}: use {}", hosts[0]);
         return Err(Error::new(StatusCode::FORBIDDEN, message));
     }
 
@@ -30,9 +38,9 @@ pub(crate) fn check<B>(request: &Request<B>) -> Result<(), Error> {
     let has = |name| request.headers().contains_key(name);
     let needs_origin = request.method() != Method::GET || has("upgrade") || has("origin");
     let origin = header(request, "origin");
-    if needs_origin && origin.strip_prefix("http://") != Some(host) {
+    if needs_origin && origin.strip_prefix(scheme) != Some(host) {
         let message =
-            format!("refused a request from the origin {origin:?}: expected http://{host}");
+            format!("refused a request from the origin {origin:?}: expected {scheme}{host}");
         return Err(Error::new(StatusCode::FORBIDDEN, message));
     }
     Ok(())

@@ -26,6 +26,10 @@ impl Error {
         }
     }
 
+    pub fn read_only() -> Self {
+        Self::new(StatusCode::FORBIDDEN, "this dashboard can only read")
+    }
+
     pub(crate) fn into_response(self) -> Response {
         let mut response = json(&json!({ "message": self.message }));
         *response.status_mut() = self.status;

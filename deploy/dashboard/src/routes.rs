@@ -29,6 +29,7 @@ const READS: &[&str] = &[
     "/shoal/v1/summary",
     "/shoal/v1/tasks/*/exec/*/json",
     "/shoal/v1/usage/nodes",
+    "/shoal/v1/usage/tasks",
     "/shoal/v1/volumes",
     "/shoal/v1/whoami",
 ];

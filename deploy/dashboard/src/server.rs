@@ -1,4 +1,4 @@
-//! The HTTP server on loopback.
+//! The HTTP server. It listens on loopback, for a browser or for the proxy of the routes.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -17,7 +17,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Call};
+use crate::hosted::{self, Hosted, Verdict};
 use crate::origin::{self, header};
 use crate::response::{self, Error, Response};
 use crate::session::Session;
@@ -29,6 +30,8 @@ mod tests;
 
 /// Further connections wait in the listener's queue.
 const CONNECTION_LIMIT: usize = 256;
+const HOSTED_CONNECTION_LIMIT: usize = 2048;
+const HEAD_LIMIT_BYTES: usize = 32 << 10;
 const BODY_LIMIT_BYTES: usize = 64 << 10;
 
 type Request = http::Request<Incoming>;
@@ -36,18 +39,44 @@ type Request = http::Request<Incoming>;
 pub struct Dashboard<B> {
     listener: TcpListener,
     address: SocketAddr,
+    /// The name of the cluster, for people.
+    name: String,
     session: Session,
+    /// `None` in `shoal dashboard`.
+    hosted: Option<Hosted>,
     backend: B,
 }
 
 impl<B: Backend> Dashboard<B> {
     /// Listens on 127.0.0.1. Port 0 selects a free port.
-    pub async fn bind(port: u16, backend: B) -> io::Result<Self> {
+    pub async fn bind(port: u16, name: &str, backend: B) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        Self::new(listener, name, None, backend)
+    }
+
+    /// Serves the requests that a proxy has received for `host`. The backend gets the secret of each browser.
+    pub fn hosted(listener: std::net::TcpListener, host: &str, backend: B) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        Self::new(
+            TcpListener::from_std(listener)?,
+            host,
+            Some(Hosted::new(host)),
+            backend,
+        )
+    }
+
+    fn new(
+        listener: TcpListener,
+        name: &str,
+        hosted: Option<Hosted>,
+        backend: B,
+    ) -> io::Result<Self> {
         Ok(Self {
             address: listener.local_addr()?,
             listener,
+            name: name.to_owned(),
             session: Session::new(),
+            hosted,
             backend,
         })
     }
@@ -60,10 +89,14 @@ impl<B: Backend> Dashboard<B> {
 
     /// Serves browsers until the listener fails.
     pub async fn run(&self) -> io::Result<()> {
+        let limit = match self.hosted {
+            Some(_) => HOSTED_CONNECTION_LIMIT,
+            None => CONNECTION_LIMIT,
+        };
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
-                accepted = self.listener.accept(), if connections.len() < CONNECTION_LIMIT => {
+                accepted = self.listener.accept(), if connections.len() < limit => {
                     connections.push(self.serve(accepted?.0));
                 }
                 Some(()) = connections.next() => {}
@@ -79,6 +112,7 @@ impl<B: Backend> Dashboard<B> {
         let _ = connection.set_nodelay(true);
         let _ = http1::Builder::new()
             .timer(TokioTimer::new())
+            .max_buf_size(HEAD_LIMIT_BYTES)
             .serve_connection(TokioIo::new(connection), service)
             .with_upgrades()
             .await;
@@ -96,6 +130,9 @@ impl<B: Backend> Dashboard<B> {
         let result = self.route(request, relay).await;
         let mut response = result.unwrap_or_else(Error::into_response);
         response::protect(&mut response);
+        if self.hosted.is_some() {
+            hosted::protect(&mut response);
+        }
         Ok(response)
     }
 
@@ -104,7 +141,13 @@ impl<B: Backend> Dashboard<B> {
         request: Request,
         relay: &Cell<Option<Relay>>,
     ) -> Result<Response, Error> {
-        origin::check(&request)?;
+        let secret = match &self.hosted {
+            Some(hosted) => match hosted.judge(&request, &self.backend).await? {
+                Verdict::Admitted(secret) => Some(secret),
+                Verdict::Answered(response) => return Ok(response),
+            },
+            None => origin::check(&request).map(|()| None)?,
+        };
         let method = request.method().clone();
         let target = request.uri().to_string();
 
@@ -116,17 +159,25 @@ impl<B: Backend> Dashboard<B> {
         if method == Method::POST && target == "/session" {
             return self.sign_in(&request);
         }
-        if !self.session.admits(credential(&request)) {
+        if secret.is_none() && !self.session.admits(credential(&request)) {
             let message = "open the link that `shoal dashboard` has printed";
             return Err(Error::new(StatusCode::UNAUTHORIZED, message));
         }
 
         if let Some(target) = target.strip_prefix("/api") {
-            self.forward(target, request).await
+            self.forward(target, request, secret).await
         } else if let Some(target) = target.strip_prefix("/stream") {
-            let (accepted, response) = Relay::accept(request, routes::stream(target)?)?;
+            let (accepted, response) = Relay::accept(
+                request,
+                Call {
+                    secret,
+                    ..routes::stream(target)?
+                },
+            )?;
             relay.set(Some(accepted));
             Ok(response)
+        } else if target == "/about" {
+            Ok(response::json(&json!({ "Name": self.name })))
         } else if method == Method::POST && target == "/edit" {
             let warnings = self.backend.edit(read_json(request).await?).await?;
             Ok(response::json(&json!({ "Warnings": warnings })))
@@ -145,9 +196,15 @@ impl<B: Backend> Dashboard<B> {
         }
     }
 
-    /// No header passes in either direction, so the daemon never sees the token.
-    async fn forward(&self, target: &str, request: Request) -> Result<Response, Error> {
+    /// No header passes in either direction, so the daemon never sees the token or other cookies.
+    async fn forward(
+        &self,
+        target: &str,
+        request: Request,
+        secret: Option<String>,
+    ) -> Result<Response, Error> {
         let mut call = routes::request(request.method(), target)?;
+        call.secret = secret;
         if call.method == Method::POST {
             call.body = read_json(request).await?;
         }

@@ -35,19 +35,10 @@ export const visit = (page, path) => page.goto(new URL(`#/${path}`, page.url()).
  * @property {(link: string) => Promise<Page>} open Opens a link with empty storage and caches.
  */
 
-/**
- * Fails also if a page throws, breaks its content security policy, or asks another server.
- * @param {(session: Session) => Promise<void>} script
- */
+/** @param {(session: Session) => Promise<void>} script */
 export async function withDashboard(script) {
-  const browser = await chromium.launch({
-    executablePath: execFileSync("which", ["chromium"], { encoding: "utf8" }).trim(),
-    args: ["--disable-gpu", "--disable-quic", "--disable-sync"],
-  });
   const server = spawn(program, [...flags, "dashboard"], { stdio: ["pipe", "pipe", "inherit"] });
   const links = createInterface(server.stdout)[Symbol.asyncIterator]();
-  /** @type {string[]} */
-  const faults = [];
   let linkCount = 0;
 
   async function nextLink() {
@@ -56,28 +47,47 @@ export async function withDashboard(script) {
   }
 
   try {
-    await script({ nextLink, open: (link) => open(browser, link, faults) });
+    await withBrowser([], (opener) => script({ nextLink, open: opener }));
+  } finally {
+    server.kill();
+  }
+}
+
+/**
+ * Fails also if a page throws, breaks its content security policy, or asks another server.
+ * @param {string[]} args Further flags of Chromium.
+ * @param {(open: Session["open"]) => Promise<void>} script
+ */
+export async function withBrowser(args, script) {
+  const browser = await chromium.launch({
+    executablePath: execFileSync("which", ["chromium"], { encoding: "utf8" }).trim(),
+    args: ["--disable-gpu", "--disable-quic", "--disable-sync", ...args],
+  });
+  /** @type {string[]} */
+  const faults = [];
+
+  try {
+    await script((link) => open(browser, link, faults));
     assert.deepEqual(faults, []);
   } catch (error) {
     const page = browser.contexts()[0]?.pages()[0];
     console.error(faults, "The page shows:\n", await page?.locator("body").innerText());
     throw error;
   } finally {
-    server.kill();
     await browser.close();
   }
 }
 
 /** @type {(browser: Browser, link: string, faults: string[]) => Promise<Page>} */
 async function open(browser, link, faults) {
-  const context = await browser.newContext();
+  const context = await browser.newContext({ ignoreHTTPSErrors: true });
   context.setDefaultTimeout(DEADLINE_MS);
   context.on("weberror", (event) => faults.push(String(event.error().stack)));
   context.on("console", (message) => {
     if (/Content Security Policy|Trusted/i.test(message.text())) faults.push(message.text());
   });
   context.on("request", (request) => {
-    if (new URL(request.url()).host !== new URL(link).host) faults.push(request.url());
+    if (new URL(request.url()).origin !== new URL(link).origin) faults.push(request.url());
   });
 
   const page = await context.newPage();

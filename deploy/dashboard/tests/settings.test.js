@@ -32,6 +32,7 @@ test("limits name only the amounts that are set", () => {
 });
 
 test("an older daemon names no author", () => {
-  const names = [undefined, "", "node:manager", "ann"].map(authorName);
+  const names = [undefined, "", "node:manager", "ann"].map((Author) => authorName({ Author }));
   assert.deepEqual(names, ["Unknown", "Unknown", "Automatic", "ann"]);
+  assert.equal(authorName({ Author: "unix:0", ClaimedAuthor: "bo@desk" }), "bo@desk (claimed)");
 });

@@ -3,7 +3,8 @@
 /** @import { Caller, Problem, Summary } from "./api/types" */
 /** @import { Resource } from "./api/resource.js" */
 /** @import { View } from "./parts/html.js" */
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
+import { about, isHosted, signOut } from "./api/client.js";
 import { objectFeed, taskFeed } from "./api/events.js";
 import { useResource } from "./api/resource.js";
 import { capitalized, count } from "./model/format.js";
@@ -22,7 +23,7 @@ import { servicesPage } from "./pages/services.js";
 import { StacksPage } from "./pages/stacks.js";
 import { VolumePage } from "./pages/volume.js";
 import { VolumesPage } from "./pages/volumes.js";
-import { href, loaded, notFound } from "./parts/basics.js";
+import { button, href, loaded, notFound } from "./parts/basics.js";
 import { Dialogs } from "./parts/dialog.js";
 import { h, html } from "./parts/html.js";
 import { icon } from "./parts/icons.js";
@@ -48,7 +49,7 @@ const PROBLEMS_QUIET_MS = 4000;
 
 /**
  * The data that the frame reads for all pages. `role` is absent until the daemon has told it.
- * @typedef {{summary: Summary, problems: Resource<Problem[]>, role?: string}} Cluster
+ * @typedef {{name: string, summary: Summary, problems: Resource<Problem[]>, role?: string}} Cluster
  */
 
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
@@ -58,17 +59,26 @@ export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
   const summary = useResource("/shoal/v1/summary");
   const caller = useResource("/shoal/v1/whoami", "", CALLER_PAUSE_MS).data;
   const problems = useResource("/shoal/v1/problems", "", PROBLEMS_PAUSE_MS, PROBLEMS_QUIET_MS);
+  const [name, setName] = useState("");
   const interrupted = objectFeed.interruption.use();
   const outage = summary.error ?? interrupted;
 
+  useEffect(
+    () =>
+      void about().then(
+        ({ Name }) => setName(Name),
+        () => {},
+      ),
+    [Boolean(outage)],
+  );
   useEffect(() => objectFeed.follow(), []);
   useEffect(() => taskFeed.follow(), []);
   useEffect(() => {
     const title = document.querySelector("h1")?.textContent ?? (id || "Dashboard");
-    document.title = `${title} · Shoal`;
+    document.title = `${title} · ${name || "Shoal"}`;
     scrollTo(0, 0);
     if (!document.activeElement?.closest("main, dialog")) focusPage();
-  }, [section, id, Boolean(summary.data)]);
+  }, [section, id, name, Boolean(summary.data)]);
 
   return html`
     <button class="skip" onClick=${focusPage}>Skip to the content</button>
@@ -78,12 +88,13 @@ export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
       <footer>
         ${caller && identity(caller)}
         <span class="key ${outage ? "bad" : "good"}">${outage ? "Offline" : "Live"}</span>
+        ${isHosted && button("Sign out", signOut, "small")}
       </footer>
     </aside>
     <div class="content">
       ${outage && summary.data && outageBanner(outage)}
       <main key="${section}/${id}" tabindex="-1">
-        ${loaded(summary, (data) => page({ summary: data, problems, role: caller?.Role }, section, id, tab))}
+        ${loaded(summary, (data) => page({ name, summary: data, problems, role: caller?.Role }, section, id, tab))}
       </main>
     </div>
     ${h(Dialogs, { isViewer: caller?.Role === "viewer" })}
@@ -91,10 +102,10 @@ export function Frame({ path: [section = "overview", id = "", tab = ""] }) {
 }
 
 /** @type {(cluster: Cluster, section: string, id: string, tab: string) => View} */
-function page({ summary, problems, role }, section, id, tab) {
+function page({ name, summary, problems, role }, section, id, tab) {
   switch (section) {
     case "overview":
-      return h(OverviewPage, { summary, problems, isAdmin: role === "admin" });
+      return h(OverviewPage, { name, summary, problems, linked: id, isAdmin: role === "admin" });
     case "services": {
       if (!id) return servicesPage(summary.Services);
       const service = summary.Services.find((one) => one.Name === id || one.ID === id);
@@ -142,7 +153,9 @@ function navigation(current, problems) {
 /** @param {Caller} caller */
 function identity({ Name, Role, Stacks }) {
   const scope = Stacks.length > 0 ? ` of ${Stacks.join(", ")}` : "";
-  return html`<p><strong>${Name}</strong><small>${capitalized(Role)}${scope}</small></p>`;
+  return html`<p>
+    <strong>${Name}</strong><small>${capitalized(Role)}${scope}${isHosted && ", read-only"}</small>
+  </p>`;
 }
 
 /** @param {string} reason */

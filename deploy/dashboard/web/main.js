@@ -7,6 +7,7 @@ import { render } from "preact";
 import { signIn, token } from "./api/client.js";
 import { refresh } from "./api/events.js";
 import { Frame } from "./frame.js";
+import { href } from "./parts/basics.js";
 import { h, html } from "./parts/html.js";
 import { Shared } from "./shared.js";
 
@@ -60,6 +61,11 @@ function focusFilter(event) {
 addEventListener("hashchange", navigate);
 addEventListener("keydown", focusFilter);
 document.addEventListener("visibilitychange", refresh);
+
+// A notification links to its problem.
+const problem = new URLSearchParams(location.search).get("problem");
+if (location.search)
+  history.replaceState(null, "", `/${problem ? href("overview", problem) : location.hash}`);
 
 await navigate();
 render(h(App, null), document.getElementById("app") ?? document.body);

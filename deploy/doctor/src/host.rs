@@ -21,6 +21,7 @@ use crate::check::{
     DEFAULT_LOGS, DISK_FILLING, DISK_FULL, HOST_RESERVE, LOCKED, MEMBERSHIP, OPEN_FILES,
 };
 use crate::finding::{Finding, Object};
+use crate::firewall::Firewall;
 use crate::shell::{READ_LOG, RESTART, quote_path};
 
 const LEAST_OPEN_FILES: u64 = 16_384;
@@ -42,6 +43,7 @@ pub struct Host {
     /// `None` unless the node works without a manager.
     pub alone: Option<Alone>,
     pub memory: Memory,
+    pub firewalls: Vec<Firewall>,
 }
 
 /// The facts about memory. Without a daemon, and from older nodes, they are empty.

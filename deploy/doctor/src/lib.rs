@@ -12,6 +12,7 @@ mod certificate;
 mod check;
 pub mod cluster;
 mod finding;
+pub mod firewall;
 pub mod host;
 mod shell;
 

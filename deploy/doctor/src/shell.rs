@@ -1,6 +1,5 @@
 //! Parts of the commands that cure findings.
 
-use std::net::IpAddr;
 use std::path::Path;
 
 pub(crate) const START: &str = "systemctl start shoal";
@@ -30,16 +29,6 @@ pub(crate) fn quote_path(path: &Path) -> String {
 /// Names the program that holds a file or a port such as `80/tcp`, and asks whether to stop it.
 pub(crate) fn stop_holder(address: &str) -> String {
     format!("fuser -v -k -i -TERM {}", quote(address))
-}
-
-/// Opens a port for one sender.
-pub(crate) fn allow(sender: IpAddr, protocol: &str, port: u16) -> String {
-    let program = if sender.is_ipv6() {
-        "ip6tables"
-    } else {
-        "iptables"
-    };
-    format!("{program} -I INPUT -s {sender} -p {protocol} --dport {port} -j ACCEPT")
 }
 
 #[cfg(test)]

@@ -18,10 +18,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The present ailments. Each loop that examines the machine changes its own fields.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings(watch::Sender<Ailments>);
+pub struct Findings(watch::Sender<Ailments>);
 
 impl Findings {
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Ailments)) {
+    pub fn change(&self, change: impl FnOnce(&mut Ailments)) {
         self.0.send_if_modified(|ailments| {
             let before = ailments.clone();
             change(ailments);

@@ -34,6 +34,7 @@ pub struct Servers {
     pub proxy: Arc<Proxy>,
     /// Whether the node waits for the port on which it sends images and volumes.
     pub is_image_port_taken: Arc<AtomicBool>,
+    pub findings: Findings,
 }
 
 impl Servers {
@@ -51,6 +52,7 @@ impl Servers {
                 backups,
                 proxy,
                 is_image_port_taken: Arc::default(),
+                findings: Findings::default(),
             },
             streams,
         )

@@ -12,6 +12,7 @@ mod network;
 mod storage;
 mod task;
 
+pub use checkup::Findings;
 pub use executor::Servers;
 pub use images::pulls::HelperLogins;
 pub use images::tags::EngineTags;

@@ -16,7 +16,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 
-use crate::checkup::{self, Findings};
+use crate::checkup;
 use crate::executor::{EngineExecutor, Servers};
 use crate::image_port;
 use crate::images::copies::Copies;
@@ -61,7 +61,7 @@ pub fn start_agent(
     let membership = backups.while_member(Arc::new(volumes()), start.stop.clone());
     start.tracker.spawn(membership);
     let is_image_port_taken = Arc::clone(&servers.is_image_port_taken);
-    let findings = Findings::default();
+    let findings = servers.findings.clone();
     let executor = Arc::new(EngineExecutor::new(
         shared,
         servers,

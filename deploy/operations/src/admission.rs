@@ -18,6 +18,7 @@ use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
 use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
 use shoal_proto::error::Failure;
+use shoal_proto::note::Note;
 use shoal_proto::spec::ServiceSpec;
 
 use crate::policy::Checker;
@@ -56,6 +57,7 @@ pub struct Admitted<'a> {
     request: ControlRequest,
     warnings: Vec<String>,
     policy_warnings: Vec<String>,
+    note: Note,
 }
 
 impl Admission {
@@ -88,6 +90,7 @@ impl Admission {
             request,
             warnings,
             policy_warnings,
+            note: Note::default(),
         })
     }
 
@@ -176,6 +179,7 @@ pub(crate) async fn send_own(
         request,
         warnings: Vec::new(),
         policy_warnings: Vec::new(),
+        note: Note::default(),
     };
     admitted.send().await.map(drop)
 }
@@ -195,6 +199,11 @@ fn new_specs(request: &mut ControlRequest) -> Vec<&mut ServiceSpec> {
 }
 
 impl Admitted<'_> {
+    /// Gives the revisions that the request makes a note.
+    pub fn with_note(self, note: Note) -> Self {
+        Self { note, ..self }
+    }
+
     /// Fails if the request mounts one of these volumes, and no node has it.
     pub async fn expect_volumes(&mut self, names: &BTreeSet<String>) -> Result<(), Failure> {
         let specs = Vec::from_iter(new_specs(&mut self.request).into_iter().map(|spec| &*spec));
@@ -212,7 +221,10 @@ impl Admitted<'_> {
         // A registry can delay its answer, and the objects may have changed since the first check.
         check_change(self.caller, &self.manager.local(), &mut self.request)?;
         let author = self.caller.name();
-        let mut response = self.manager.control_as(author, self.request).await?;
+        let mut response = self
+            .manager
+            .control_as(author, self.note, self.request)
+            .await?;
         if let ControlResponse::Service(_, warnings) | ControlResponse::Stack { warnings, .. } =
             &mut response
         {

@@ -10,8 +10,10 @@ use shoal_manager_core::report::incident::{Fact, Incident, incidents};
 use shoal_manager_core::store::change::Object;
 use shoal_node::control::NodeControl;
 use shoal_proto::autoscale::Step;
+use shoal_proto::note::shown_author;
 use shoal_proto::object::{Node, Service, Task, Volume};
 use shoal_proto::rollout::{Comparison, Verdict};
+use shoal_proto::time::Timestamp;
 use tokio::sync::Notify;
 
 use crate::tasks::volume_names;
@@ -19,6 +21,9 @@ use crate::tasks::volume_names;
 /// Pause between two checks whether this node has a manager. A notification through
 /// `membership_changed` ends the pause early.
 pub const LOOK_FOR_MANAGER: Duration = Duration::from_millis(500);
+
+/// The attribute with the author of a revision, which not every caller may see.
+pub const AUTHOR: &str = "revision.author";
 
 /// Publishes events while this node has a manager. Never returns.
 pub async fn run(engine: Engine, node: Arc<dyn NodeControl>, membership_changed: Arc<Notify>) {
@@ -102,6 +107,12 @@ fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
     };
 
     let mut attributes = name_only(name);
+    let is_update = facts.iter().any(|(_, new)| matches!(new, Fact::Update(_)));
+    if let Object::Service(service) = object
+        && (is_update || action == "create")
+    {
+        attributes.extend(of_revision(service));
+    }
     for (old, new) in facts {
         attributes.extend(attribute(old, "old"));
         attributes.extend(attribute(new, "new"));
@@ -112,6 +123,19 @@ fn event_of(incident: Incident<'_>) -> Option<ClusterEvent> {
         id,
         attributes,
     })
+}
+
+/// Describes the change that an update carries out, or that a rollback undoes.
+fn of_revision(service: &Service) -> Attributes {
+    let Some(revision) = service.last_change(Timestamp(i64::MAX)) else {
+        return Attributes::new();
+    };
+    let details = [
+        (AUTHOR, shown_author(&revision.author, &revision.note.claim)),
+        ("revision.message", revision.note.message.clone()),
+    ];
+    let known = details.into_iter().filter(|(_, text)| !text.is_empty());
+    known.map(|(key, text)| (key.to_owned(), text)).collect()
 }
 
 fn of_certificate(action: &'static str, host: &str, detail: (&str, String)) -> ClusterEvent {
@@ -231,7 +255,9 @@ fn node_name(node: &Node) -> &str {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::Event;
+    use shoal_proto::note::{MANAGERS, Note};
     use shoal_proto::object::{Secret, UpdateState, UpdateStatus};
+    use shoal_proto::rollout::{FormerSpec, Revision};
     use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec};
 
     use super::*;
@@ -275,6 +301,30 @@ mod tests {
                 "web rollback_completed rollback_started"
             ]
         );
+    }
+
+    #[test]
+    fn a_failed_update_names_the_change_and_not_its_rollback() {
+        let revision = |author: &str, message| Revision {
+            author: author.to_owned(),
+            note: Note::new(message, "").unwrap(),
+            ..Revision::default()
+        };
+        let failed = Service {
+            history: vec![Arc::new(FormerSpec {
+                revision: revision("ci", "Fix the cart"),
+                ..FormerSpec::default()
+            })],
+            revision: Some(revision(MANAGERS, "")),
+            update_status: Some(UpdateStatus {
+                state: UpdateState::RollbackStarted,
+                ..UpdateStatus::default()
+            }),
+            ..service(1)
+        };
+        let event = cluster_event(&change(Some(service(1)), Some(failed))).expect("news");
+        assert_eq!(event.attributes[AUTHOR], "ci");
+        assert_eq!(event.attributes["revision.message"], "Fix the cart");
     }
 
     fn change(before: Option<Service>, after: Option<Service>) -> Event {

@@ -14,6 +14,6 @@ mod settings;
 #[cfg(test)]
 mod testing;
 
-pub use caller::Caller;
+pub use caller::{Browser, Caller};
 pub use change::inherits_login;
 pub(crate) use change::{check_backup, check_change, check_output, check_volume};

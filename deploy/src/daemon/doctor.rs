@@ -15,6 +15,7 @@ use nix::unistd::Uid;
 use rustix::process::{Resource, getrlimit};
 use shoal_api::ExamineHost;
 use shoal_doctor::Validity;
+use shoal_doctor::firewall::Firewall;
 use shoal_doctor::host::{Daemon, Disk, Host, Obstacle};
 use shoal_engine::Engine;
 use shoal_engine::options::LogBudget;
@@ -48,6 +49,7 @@ pub(super) fn examiner(
         host.kernel
             .settings
             .extend(kernel::settings_of_daemon(&settings));
+        host.firewalls = firewalls();
         host.daemon = Some(daemon(&settings, sockets.clone(), &node));
 
         if is_image_port_taken.load(Ordering::Relaxed) {
@@ -92,6 +94,20 @@ pub(crate) async fn without_daemon(socket: PathBuf, flags: Vec<String>) -> anyho
         }
     }
     Ok(host)
+}
+
+fn firewalls() -> Vec<Firewall> {
+    // A machine without the program has no rules of its own in nftables.
+    let listed = ["/usr/sbin/nft", "/sbin/nft", "/usr/bin/nft"]
+        .into_iter()
+        .find_map(|nft| {
+            let mut nft = shoal_engine_sys::process::command_of_others(Path::new(nft));
+            nft.args(["--terse", "list", "ruleset"]).output().ok()
+        });
+    let ruleset = listed.map(|output| output.stdout).unwrap_or_default();
+    Firewall::detect(&String::from_utf8_lossy(&ruleset), |file| {
+        std::fs::read_to_string(file).ok()
+    })
 }
 
 fn may_be(listener: &Listen, socket: &Path) -> bool {

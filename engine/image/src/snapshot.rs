@@ -33,8 +33,8 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use crate::Digest;
 use crate::layer::{LayerError, LayerPin, LayerStore};
-use shoal_model::GraphDriver;
 use shoal_host::remap::{IdMap, MountNamespace};
+use shoal_model::GraphDriver;
 
 mod copy;
 mod diff;

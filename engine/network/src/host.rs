@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::Table;
-use shoal_kit::clock::Clock;
 use shoal_host::options::LocalNetworkOptions;
+use shoal_kit::clock::Clock;
 
 use crate::error::{NetworkError, Result};
 use crate::host_table::HostTable;

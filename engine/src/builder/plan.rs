@@ -2,8 +2,8 @@
 
 use shoal_build::worker::ContainerRequest;
 use shoal_buildkit::pb;
-use shoal_image::Digest;
 use shoal_host::options::{BUILTIN_RUNTIME, BuildStepOptions, EngineOptions};
+use shoal_image::Digest;
 use shoal_model::{ContainerConfig, DeviceRequest, HostConfig, LogConfig, Ulimit};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;

@@ -14,10 +14,10 @@ use super::record::{MountKind, MountRecord, Record};
 use super::{defaults, files, fills, image_mounts, links, merge, mounts, names, network, validate};
 use crate::engine::{Inner, volumes};
 use crate::volume::LOCAL;
+use shoal_host::options::EngineOptions;
 use shoal_image::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
 use shoal_image::{Digest, ImageRecord};
-use shoal_host::options::EngineOptions;
 use shoal_model::{CreateRequest, CreateResponse, HostConfig, VolumeCreate};
 
 /// Number of generated names to try before falling back to a name that contains the id.

@@ -120,8 +120,8 @@ pub(crate) fn warn_of_start(defaults: &ContainerDefaults) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_model::LogConfig;
     use shoal_host::options::SeccompDefault;
+    use shoal_model::LogConfig;
 
     fn ulimit(name: &str, soft: i64) -> Ulimit {
         Ulimit {

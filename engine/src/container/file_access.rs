@@ -38,8 +38,8 @@ use super::record::{MountKind, MountRecord, Record};
 use super::{files, launch};
 use crate::engine::Inner;
 use crate::volume::{AccessGuard, Lease};
-use shoal_image::snapshot::SnapshotDriver;
 use shoal_host::rootfs::RootfsMount;
+use shoal_image::snapshot::SnapshotDriver;
 
 /// Longest time between the exit of a container's process and the update of the container's state.
 const STATE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);

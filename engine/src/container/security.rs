@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use shoal_host::options::{ContainerDefaults, SeccompDefault};
 use shoal_model::HostConfig;
 use shoal_model::go_json;
-use shoal_host::options::{ContainerDefaults, SeccompDefault};
 use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::SecurityOption;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use shoal_engine::container::RemoveOptions;
 use shoal_engine::model::network::NetworkCreate;
-use shoal_engine::options::AddressPool;
 use shoal_engine::model::{HostConfig, PortBinding};
+use shoal_engine::options::AddressPool;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, link};
 use shoal_engine_sys::netns::Namespace;
 

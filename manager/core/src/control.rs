@@ -23,6 +23,7 @@ mod resource;
 mod root;
 pub mod route_guards;
 mod service;
+mod session;
 pub mod stack;
 mod steering;
 mod token;
@@ -202,6 +203,9 @@ pub fn plan_request(
         ControlRequest::CreateUser { user, ca } => user::create(store, user, ca),
         ControlRequest::RemoveUser(name) => user::remove(store, name),
         ControlRequest::GrantHosts { user, hosts } => user::grant_hosts(store, user, hosts),
+        ControlRequest::ChangeSessions { user, change } => {
+            session::change(store, user, change, now)
+        }
         // A late request may replace a newer tag. It also brings back the older stamps, so the next search repairs it.
         ControlRequest::StoreTag(tag) => Ok(one(Change::put((**tag).clone()), Reply::Done)),
         ControlRequest::ReportImages { node, reports } => {

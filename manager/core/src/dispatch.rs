@@ -42,6 +42,7 @@ use crate::slot::restraint::restraint;
 use crate::store::{Event, Store};
 
 pub use crate::dispatch::message::Message;
+pub use routes::dashboard_nodes;
 
 /// Returns the complete assignment set of a node, with sequence number 0. The session sets the
 /// number.

@@ -56,6 +56,7 @@ use shoal_proto::id::{
 use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::Protocol;
 
+pub(crate) use self::routes::dashboard_of;
 pub use apply::Applied;
 pub use backups::no_target;
 pub(crate) use counts::start_deadline;

@@ -71,6 +71,7 @@ impl UserSigner {
             user: User {
                 spec,
                 certificate_digest: digest(certificate.der()),
+                sessions: Vec::new(),
                 created_at: self.now,
                 expires_at: self.now.after(life),
             },

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
-use super::{BOOT_ALONE, images, routes};
+use super::{BOOT_ALONE, access, images, routes};
 use crate::alone::SecretStorage;
 use crate::bandwidth::Rate;
 use crate::boolean;
@@ -33,6 +33,7 @@ impl Extended for ClusterSpec {
         UPGRADES,
         NETWORKS,
         routes::CLUSTER,
+        access::GROUP,
         VOLUMES,
         images::GROUP,
     ];
@@ -50,6 +51,7 @@ pub const KEPT_IF_OMITTED: &[Group<ClusterSpec>] = &[
     UPGRADES,
     NETWORKS,
     routes::CLUSTER,
+    access::GROUP,
     VOLUMES,
     images::GROUP,
 ];

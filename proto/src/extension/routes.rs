@@ -245,7 +245,7 @@ fn either(text: &str, yes: &str, no: &str) -> Option<bool> {
     (is_yes || text.eq_ignore_ascii_case(no)).then_some(is_yes)
 }
 
-fn list<T>(text: &str, empty: &str, item: fn(&str) -> Option<T>) -> Option<Vec<T>> {
+pub(super) fn list<T>(text: &str, empty: &str, item: fn(&str) -> Option<T>) -> Option<Vec<T>> {
     if text.eq_ignore_ascii_case(empty) {
         return Some(Vec::new());
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::dashboard::Session;
 use crate::time::Timestamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -51,6 +52,9 @@ pub struct User {
     pub certificate_digest: String,
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
+    /// Oldest first. Some may have expired.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sessions: Vec<Session>,
 }
 
 /// The CA of the users' certificates. No node trusts it on the cluster port, and a rotation of the root keeps it.

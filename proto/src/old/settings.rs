@@ -1,6 +1,6 @@
 //! The level of each setting, and its treatment below that level.
 
-use crate::extension::{self as own, backups, host, images, ports, routes};
+use crate::extension::{self as own, access, backups, host, images, ports, routes};
 use crate::level::{FIRST_LEVEL, Feature};
 
 /// The feature that a setting needs, and its treatment while the cluster's level lacks that feature.
@@ -103,6 +103,10 @@ impl Below {
             own::BOOT_ALONE | own::STORE_SECRETS => Self::Waits(F::Alone),
             // An old label must not lock a balancer out that sends no header.
             routes::ROUTE_PROXY_PROTOCOL => Self::RefusedIfNew(F::Edge, Renamed),
+            // No label that an older release has stored opens a port.
+            access::DASHBOARD | access::DASHBOARD_ALLOW | access::USERS_PORT => {
+                Self::RefusedIfNew(F::Teams, Renamed)
+            }
             _ => Self::Works,
         }
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::service::LogDriver;
 use super::{ImagePolicy, Labels};
 use crate::alone::SecretStorage;
+use crate::dashboard::AccessSpec;
 use crate::encryption::EncryptionSpec;
 use crate::route::RoutingSpec;
 
@@ -63,6 +64,8 @@ pub struct ClusterSpec {
     /// `None` if the operator has not chosen, which allows no devices and no privileges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_privileges: Option<super::ServicePrivileges>,
+    #[serde(skip_serializing_if = "AccessSpec::is_default")]
+    pub access: AccessSpec,
     #[serde(skip_serializing_if = "EncryptionSpec::is_default")]
     pub encryption: EncryptionSpec,
     #[serde(skip_serializing_if = "ImagePolicy::is_default")]
@@ -93,6 +96,7 @@ impl Default for ClusterSpec {
             boots_alone: None,
             secret_storage: None,
             excluded_subnets: Vec::new(),
+            access: AccessSpec::default(),
             encryption: EncryptionSpec::default(),
             image_policy: ImagePolicy::default(),
             routing: RoutingSpec::default(),

@@ -84,6 +84,7 @@ mod software;
 mod stacks;
 mod stopped;
 mod survive;
+mod team;
 mod upgrade;
 mod users;
 mod volumes;

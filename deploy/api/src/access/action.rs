@@ -1,11 +1,12 @@
 //! The actions of routes, and the check before each handler.
 
 use shoal_manager_core::store::Store;
-use shoal_proto::error::Failure;
+use shoal_operations::rights::Browser;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{UserRole, UserSpec};
 
 use super::ownership::{Deployer, Refusal};
-use super::{Identity, confinement};
+use super::{Caller, Identity, confinement};
 use crate::error::ApiError;
 use crate::swarm::find;
 
@@ -35,7 +36,14 @@ pub(crate) enum Action {
     EnterTask,
     /// Needs the right of [`Self::EnterTask`] but enters nothing, such as a new size of an exec's terminal.
     InspectTask,
-    /// Reads data that only admins may see.
+    /// Makes a link for the user, or ends the user's sessions.
+    OwnUser,
+    /// Trades a link to the dashboard for a session.
+    SignIn,
+    SignOut,
+    /// Reads data that only admins may see, and that has no values of specs and no keys.
+    Oversee,
+    /// Reads other data that only admins may see.
     AdminRead,
     /// Changes or enters anything else, or hands out keys of the cluster.
     Admin,
@@ -52,13 +60,14 @@ impl Action {
                 | Self::ListBackups
                 | Self::PlanStack
                 | Self::InspectTask
+                | Self::Oversee
                 | Self::AdminRead
         )
     }
 
     const fn least_role(self) -> UserRole {
         match self {
-            Self::Read | Self::ReadLogs => UserRole::Viewer,
+            Self::Read | Self::ReadLogs | Self::OwnUser => UserRole::Viewer,
             Self::ResolveImage
             | Self::ListBackups
             | Self::Create
@@ -72,7 +81,9 @@ impl Action {
             | Self::RetryCertificate
             | Self::EnterTask
             | Self::InspectTask => UserRole::Deployer,
-            Self::AdminRead | Self::Admin => UserRole::Admin,
+            Self::SignIn | Self::SignOut | Self::Oversee | Self::AdminRead | Self::Admin => {
+                UserRole::Admin
+            }
         }
     }
 }
@@ -86,9 +97,15 @@ pub(crate) fn check(
     action: Action,
     params: &mut [String],
 ) -> Result<(), ApiError> {
+    if let Caller::Browser(browser) = &identity.caller {
+        return check_browser(browser, action);
+    }
     let Some(user) = identity.caller.limits() else {
         return Ok(());
     };
+    if action == Action::OwnUser && params.first() != Some(&user.name) {
+        return Err(Refusal::needs(UserRole::Admin).of(user).into());
+    }
     match action.least_role() {
         UserRole::Viewer => return Ok(()),
         needed if needed != user.role => return Err(Refusal::needs(needed).of(user).into()),
@@ -110,6 +127,25 @@ pub(crate) fn check(
     Ok(())
 }
 
+/// A link only signs in, and a session only reads. So a stolen one cannot outlast its time.
+fn check_browser(browser: &Browser, action: Action) -> Result<(), ApiError> {
+    let role = browser.user.role;
+    let refusal = match (browser.session.is_link, action) {
+        (true, Action::SignIn) => return Ok(()),
+        (true, _) => return Err(ApiError::unauthorized("a link only signs in")),
+        (false, Action::Read | Action::ReadLogs | Action::SignOut) => return Ok(()),
+        (false, Action::ListBackups | Action::Oversee) => match action.least_role() {
+            needed if role == needed || role == UserRole::Admin => return Ok(()),
+            needed => Refusal::needs(needed).of(&browser.user),
+        },
+        (false, _) => Failure::new(
+            ErrorKind::PermissionDenied,
+            "permission denied: a session of the dashboard can only read. For changes, run `shoal dashboard`",
+        ),
+    };
+    Err(refusal.into())
+}
+
 /// Returns the unambiguous form of `text`.
 fn check_object(
     user: &UserSpec,
@@ -124,8 +160,11 @@ fn check_object(
         | Action::ResolveImage
         | Action::ListBackups
         | Action::RetryCertificate
+        | Action::OwnUser
+        | Action::SignIn
+        | Action::SignOut
         | Action::Create => (text.to_owned(), Ok(())),
-        Action::AdminRead | Action::Admin => {
+        Action::Oversee | Action::AdminRead | Action::Admin => {
             (text.to_owned(), Err(Refusal::needs(UserRole::Admin)))
         }
         Action::PlanStack | Action::ChangeStack => {

@@ -3,8 +3,9 @@
 mod values;
 
 use shoal_api_types::{ClusterSpec, Labels, PayloadSpec, ServiceSpec, TaskSpec};
-use shoal_engine::model::Filters;
+use shoal_engine::model::{Event, Filters};
 use shoal_manager_core::store::Store;
+use shoal_operations::events::AUTHOR;
 use shoal_proto::extension::HIDDEN;
 use shoal_proto::id::ServiceId;
 
@@ -14,10 +15,7 @@ use crate::error::ApiError;
 
 /// Returns whether the caller may see all values of the object with these labels.
 fn sees_values(caller: &Caller, labels: Option<&Labels>) -> bool {
-    sees_values_in(caller, labels.and_then(stack_of))
-}
-
-fn sees_values_in(caller: &Caller, stack: Option<&str>) -> bool {
+    let stack = labels.and_then(stack_of);
     caller
         .limits()
         .is_none_or(|user| stack.is_some_and(|stack| deploys(user, stack)))
@@ -54,8 +52,19 @@ pub(crate) fn service(caller: &Caller, spec: &mut ServiceSpec) {
 
 /// Returns the author of a revision as the caller may see it. Viewers know neither the users nor the audit.
 pub(crate) fn author(caller: &Caller, stack: Option<&str>, name: &str) -> String {
-    let is_shown = name.is_empty() || sees_values_in(caller, stack);
+    let person = caller.personal_limits();
+    let is_shown = name.is_empty()
+        || person.is_none_or(|user| stack.is_some_and(|stack| deploys(user, stack)));
     String::from(if is_shown { name } else { HIDDEN })
+}
+
+/// Returns the event without its author; `None` if it needs no change. An event names no stack, so only admins see
+/// its author.
+pub(crate) fn event(caller: &Caller, event: &Event) -> Option<Event> {
+    let has_author = event.actor.attributes.contains_key(AUTHOR);
+    let mut shown = (has_author && caller.personal_limits().is_some()).then(|| event.clone())?;
+    shown.actor.attributes.remove(AUTHOR);
+    Some(shown)
 }
 
 pub(crate) fn task(caller: &Caller, store: &Store, service: ServiceId, spec: &mut TaskSpec) {

@@ -4,7 +4,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderMap;
+use shoal_manager::ca;
 use shoal_manager_core::store::Store;
+use shoal_proto::dashboard::SECRET_HEADER;
 use shoal_proto::error::Failure;
 use shoal_proto::object::User;
 use shoal_proto::time::Timestamp;
@@ -18,6 +21,9 @@ use crate::error::ApiError;
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest wait for the leader. It includes the time of an election.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+const NO_SESSION: &str =
+    "this link or session has ended: ask for a new link with `shoal user link`";
 
 /// The source of the cluster's users.
 pub(crate) trait Directory: Send + Sync + 'static {
@@ -52,6 +58,31 @@ pub(crate) enum Peer {
         /// Whether a request of this connection has found the user.
         accepted: watch::Sender<bool>,
     },
+    /// The dashboard's server, which has no rights of its own. Each request brings the secret of a browser. The value is
+    /// the digest of the first session that was accepted.
+    Dashboard(watch::Sender<Option<Arc<str>>>),
+}
+
+/// The digest by which the store knows a user.
+#[derive(Clone, Copy)]
+enum Credential<'a> {
+    Certificate(&'a str),
+    Session(&'a str),
+}
+
+impl Credential<'_> {
+    /// Returns the caller, and the end of its access.
+    fn find(self, store: &Store, now: Timestamp) -> Result<(Caller, Timestamp), ApiError> {
+        match self {
+            Self::Certificate(digest) => {
+                let user = find_user(store, digest, now)?;
+                Ok((Caller::User(Arc::new(user.clone())), user.expires_at))
+            }
+            Self::Session(digest) => {
+                find_session(store, digest, now).ok_or_else(|| ApiError::unauthorized(NO_SESSION))
+            }
+        }
+    }
 }
 
 impl Peer {
@@ -67,10 +98,15 @@ impl Peer {
         match self {
             Self::Known(caller) => caller.name(),
             Self::User { name, .. } => name.to_string(),
+            Self::Dashboard(_) => String::new(),
         }
     }
 
-    pub(crate) async fn identify(&self, directory: &impl Directory) -> Result<Identity, ApiError> {
+    pub(crate) async fn identify(
+        &self,
+        directory: &impl Directory,
+        headers: &HeaderMap,
+    ) -> Result<Identity, ApiError> {
         match self {
             Self::Known(caller) => Ok(Identity {
                 caller: caller.clone(),
@@ -80,10 +116,34 @@ impl Peer {
                 digest, accepted, ..
             } => {
                 let store = confirm(directory).await?;
-                let user = find(&store, digest, directory.now())?;
+                let (caller, _) = Credential::Certificate(digest).find(&store, directory.now())?;
                 accepted.send_replace(true);
                 Ok(Identity {
-                    caller: Caller::User(Arc::new(user.clone())),
+                    caller,
+                    store: Some(store),
+                })
+            }
+            Self::Dashboard(accepted) => {
+                let secret = headers.get(SECRET_HEADER);
+                let secret = secret.ok_or_else(|| ApiError::unauthorized(NO_SESSION))?;
+                let digest = Arc::from(ca::digest(secret));
+                // The connection closes with one session, so it must not carry the stream of another.
+                if accepted
+                    .borrow()
+                    .as_ref()
+                    .is_some_and(|first| *first != digest)
+                {
+                    return Err(ApiError::unauthorized("a connection serves one session"));
+                }
+
+                let store = confirm(directory).await?;
+                let (caller, _) = Credential::Session(&digest).find(&store, directory.now())?;
+                // Signing in ends the link, and its answer must still arrive.
+                if matches!(&caller, Caller::Browser(browser) if !browser.session.is_link) {
+                    accepted.send_replace(Some(digest));
+                }
+                Ok(Identity {
+                    caller,
                     store: Some(store),
                 })
             }
@@ -107,31 +167,39 @@ impl Peer {
     }
 
     async fn revoked(&self, directory: &impl Directory) {
-        let Self::User {
-            digest, accepted, ..
-        } = self
-        else {
-            return pending().await;
+        let session;
+        let credential = match self {
+            Self::Known(_) => return pending().await,
+            Self::User {
+                digest, accepted, ..
+            } => {
+                drop(
+                    accepted
+                        .subscribe()
+                        .wait_for(|is_accepted| *is_accepted)
+                        .await,
+                );
+                Credential::Certificate(digest)
+            }
+            Self::Dashboard(accepted) => {
+                drop(accepted.subscribe().wait_for(Option::is_some).await);
+                session = accepted.borrow().clone().unwrap_or_default();
+                Credential::Session(&session)
+            }
         };
-        drop(
-            accepted
-                .subscribe()
-                .wait_for(|is_accepted| *is_accepted)
-                .await,
-        );
         tokio::select! {
-            _ = follow_store(directory, digest) => {}
-            _ = follow_leader(directory, digest) => {}
+            _ = follow_store(directory, credential) => {}
+            _ = follow_leader(directory, credential) => {}
         }
     }
 }
 
 /// Ends when the user expires, or disappears from this node's store.
-async fn follow_store(directory: &impl Directory, digest: &str) -> Option<()> {
+async fn follow_store(directory: &impl Directory, credential: Credential<'_>) -> Option<()> {
     let mut store = directory.after(0).await?;
     loop {
         let now = directory.now();
-        let remaining = find(&store, digest, now).ok()?.expires_at.since(now);
+        let remaining = credential.find(&store, now).ok()?.1.since(now);
         store = timeout(remaining, directory.after(store.version()))
             .await
             .ok()??;
@@ -139,10 +207,13 @@ async fn follow_store(directory: &impl Directory, digest: &str) -> Option<()> {
 }
 
 /// Ends when no leader confirms the user.
-async fn follow_leader(directory: &impl Directory, digest: &str) -> Result<(), ApiError> {
+async fn follow_leader(
+    directory: &impl Directory,
+    credential: Credential<'_>,
+) -> Result<(), ApiError> {
     loop {
         sleep(CONFIRM_INTERVAL).await;
-        find(&confirm(directory).await?, digest, directory.now())?;
+        credential.find(&confirm(directory).await?, directory.now())?;
     }
 }
 
@@ -153,7 +224,15 @@ async fn confirm(directory: &impl Directory) -> Result<Store, ApiError> {
         .map_err(|error| error.about("cannot confirm the user of this certificate"))
 }
 
-fn find<'a>(store: &'a Store, digest: &str, now: Timestamp) -> Result<&'a User, ApiError> {
+fn find_session(store: &Store, digest: &str, now: Timestamp) -> Option<(Caller, Timestamp)> {
+    store.cluster()?.users.iter().find_map(|user| {
+        let mut lasting = user.sessions.iter().filter(|one| now < one.expires_at);
+        let session = lasting.find(|one| one.digest == digest)?;
+        Some((Caller::browser(&user.spec, session), session.expires_at))
+    })
+}
+
+fn find_user<'a>(store: &'a Store, digest: &str, now: Timestamp) -> Result<&'a User, ApiError> {
     let mut users = store
         .cluster()
         .into_iter()

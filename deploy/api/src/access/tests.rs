@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::Method;
 use shoal_manager_core::store::change::Change;
+use shoal_proto::dashboard::Session;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::Task;
 use shoal_proto::spec::{Mount, TaskSpec};
@@ -15,7 +16,7 @@ use crate::routes::router;
 const FOR_VIEWERS: &str = "
     GET /_ping /version /info /events /shoal/v1/whoami /shoal/v1/images /shoal/v1/root-rotation
     HEAD /_ping
-    GET /shoal/v1/advisories /shoal/v1/managers /shoal/v1/problems
+    GET /shoal/v1/advisories /shoal/v1/managers /shoal/v1/problems /shoal/v1/dashboard/sessions
     GET /nodes /nodes/{id} /shoal/v1/nodes/{id}/drain
     GET /networks /networks/ /networks/{id...} /secrets /secrets/{id} /configs /configs/{id}
     GET /shoal/v1/summary /shoal/v1/services/{id}/tasks /shoal/v1/nodes/{id}/tasks
@@ -98,6 +99,80 @@ fn viewers_and_deployers_get_exactly_their_routes() {
     assert_eq!(
         admitted(&deployer, "shop", SHOP),
         listed(&[FOR_VIEWERS, FOR_DEPLOYERS, FOR_THE_OWN_DEPLOYER])
+    );
+}
+
+fn browsers(is_link: bool) -> [Caller; 3] {
+    let session = Session {
+        is_link,
+        ..Session::default()
+    };
+    callers().map(|caller| match caller {
+        Caller::User(user) => Caller::browser(&user.spec, &session),
+        other => panic!("{other:?}"),
+    })
+}
+
+#[test]
+fn a_session_only_reads_and_sees_no_values_whatever_its_user_is() {
+    let sign_out = "POST /shoal/v1/dashboard/sign-out";
+    let extras = [
+        "",
+        "GET /shoal/v1/backups",
+        "GET /shoal/v1/backups /shoal/v1/doctor /shoal/v1/audit",
+    ];
+    for (browser, extra) in browsers(false).iter().zip(extras) {
+        assert_eq!(
+            admitted(browser, "shop", SHOP),
+            listed(&[FOR_VIEWERS, sign_out, extra])
+        );
+        assert!(!hide::sees_values_of(
+            browser,
+            &store(),
+            ServiceId::from_bits(SHOP)
+        ));
+    }
+}
+
+#[test]
+fn a_link_only_signs_in() {
+    for caller in browsers(true) {
+        let identity = Identity {
+            caller,
+            store: Some(store()),
+        };
+        for route in router().routes() {
+            let is_admitted = check(&identity, route.action, &mut ["admin".to_owned()]).is_ok();
+            assert_eq!(
+                is_admitted,
+                route.pattern.ends_with("/sign-in"),
+                "{}",
+                route.pattern
+            );
+        }
+    }
+}
+
+#[test]
+fn only_an_admin_or_the_user_with_its_certificate_makes_a_link() {
+    let may_link = |caller: Caller, user: &str| {
+        let identity = Identity {
+            caller,
+            store: Some(store()),
+        };
+        check(&identity, Action::OwnUser, &mut [user.to_owned()]).is_ok()
+    };
+    assert_eq!(
+        callers().map(|one| may_link(one, "viewer")),
+        [true, false, true]
+    );
+    assert_eq!(
+        callers().map(|one| may_link(one, "admin")),
+        [false, false, true]
+    );
+    assert_eq!(
+        browsers(false).map(|one| may_link(one.clone(), &one.name())),
+        [false; 3]
     );
 }
 

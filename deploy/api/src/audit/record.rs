@@ -30,7 +30,9 @@ impl Auditor {
             is_audited: target.action.is_audited(),
             has_all_rights: caller.is_some_and(|caller| caller.limits().is_none()),
         };
-        if scope.has_all_rights && !scope.is_audited {
+        // Anybody can send the dashboard a wrong secret, and would push the real entries out of the log.
+        let is_stranger = caller.is_none() && matches!(peer, Peer::Dashboard(_));
+        if is_stranger || scope.has_all_rights && !scope.is_audited {
             return Record::default();
         }
 
@@ -40,7 +42,7 @@ impl Auditor {
             false => target.params.first().cloned().unwrap_or_default(),
         };
         let entry = AuditEntry {
-            user: peer.name(),
+            user: caller.map_or_else(|| peer.name(), Caller::name),
             role: caller
                 .map_or("", |caller| caller.role().as_str())
                 .to_owned(),

@@ -11,6 +11,7 @@ use shoal_engine::events::Delivery;
 use shoal_engine::model::image::ImageListOptions;
 use shoal_node::control::{LocalNodeState, LocalNodeStatus, STRAY_TASKS};
 use shoal_proto::error::Failure;
+use shoal_proto::object::UserRole;
 use shoal_proto::time::Timestamp;
 
 use super::build_cache;
@@ -43,10 +44,11 @@ pub(super) async fn ping(context: Arc<Context>, _: Request) -> Answer {
 
 pub(super) async fn who_am_i(_: Arc<Context>, request: Request) -> Answer {
     let caller = &request.caller;
-    let stacks = caller.limits().into_iter().flat_map(|user| &user.stacks);
+    let person = caller.personal_limits();
+    let stacks = person.into_iter().flat_map(|user| &user.stacks);
     json_response(&swarm::model::WhoAmI {
         name: caller.name(),
-        role: caller.role(),
+        role: person.map_or(UserRole::Admin, |user| user.role),
         stacks: stacks.cloned().collect(),
     })
 }
@@ -253,7 +255,9 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
     let lines = events.filter_map(move |delivery| {
         std::future::ready(match delivery {
             Delivery::Event(event) => {
-                hide::sees_events(&caller, &event.scope).then(|| json_line(&event))
+                let without_author = hide::event(&caller, &event);
+                let shown = without_author.as_ref().unwrap_or(&event);
+                hide::sees_events(&caller, &event.scope).then(|| json_line(shown))
             }
             Delivery::Lost(count) => {
                 tracing::warn!(

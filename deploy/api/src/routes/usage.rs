@@ -77,10 +77,15 @@ pub(crate) async fn of_tasks(context: Arc<Context>, request: Request) -> Answer 
     let cluster = Cluster::open(&context).await?;
     let targets = request.query.all("target");
     let wants_all = request.query.flag("all");
-    let tasks = selected(&cluster, &targets, wants_all)?;
+    // The dashboard asks for the requests all the time, and must not make every node measure its tasks.
+    let wants_tasks = !request.query.flag("only-requests");
+    let tasks = match wants_tasks {
+        true => selected(&cluster, &targets, wants_all)?,
+        false => Default::default(),
+    };
     let manager = cluster.manager();
     let routed = routed(&cluster, &targets, &tasks);
-    let is_whole = targets.is_empty();
+    let is_whole = wants_tasks && targets.is_empty();
     json(&usage::tasks::collect(manager, &cluster, tasks, routed, is_whole, wants_all).await)
 }
 

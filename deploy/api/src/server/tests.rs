@@ -180,7 +180,7 @@ fn start() -> Fixture {
         Listener::Unix(listener, Some(path.clone())),
         Listener::Tcp(TcpListener::from_std(tcp_listener).expect("TCP listener")),
     ];
-    let serving = tokio::spawn(run(server, listeners, shutdown.clone()));
+    let serving = tokio::spawn(run(server, listeners, mpsc::channel(1).1, shutdown.clone()));
     Fixture {
         _folder: folder,
         path,

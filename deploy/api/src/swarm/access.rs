@@ -18,6 +18,7 @@ use super::model::ManagerStatus;
 use crate::access::{Caller, Directory};
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::request::Request;
 
 /// How long [`Cluster::look`] waits for the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -100,6 +101,18 @@ impl Cluster {
     ) -> Result<ControlResponse, ApiError> {
         let admitted = self.admit(caller, request, Digests::default()).await?;
         Ok(admitted.send().await?)
+    }
+
+    /// As [`Self::submit`], for a change that may make revisions.
+    pub(crate) async fn revise(
+        &self,
+        request: &Request,
+        change: ControlRequest,
+    ) -> Result<ControlResponse, ApiError> {
+        let admitted = self
+            .admit(&request.caller, change, Digests::default())
+            .await?;
+        Ok(admitted.with_note(request.note()?).send().await?)
     }
 
     /// Returns the status of each manager, by node.

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use shoal_manager_core::dispatch::dashboard_nodes;
 use shoal_manager_core::network::certificates::{Status, Statuses};
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
 use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::ControlRequest;
+use shoal_proto::dashboard;
 use shoal_proto::object::Service;
 use shoal_proto::route::{Route, parse_host};
+use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
@@ -31,7 +34,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     }
 
     let hosts = certificates::statuses(&cluster, cluster.manager().now());
-    let services = cluster.routed_services();
+    let services = cluster.routed_services().chain(cluster.dashboard());
     let services = services.filter(|service| named.is_empty() || named.contains(&service.id));
     let mut routes = Vec::from_iter(services.flat_map(|one| entries(&cluster, one, &hosts)));
     routes.sort_by(|left, right| (&left.host, &left.path).cmp(&(&right.host, &right.path)));
@@ -58,7 +61,14 @@ fn why_unserved(store: &Store) -> String {
 
 /// Returns an entry for each route of a service, and for each redirected host.
 fn entries(store: &Store, service: &Service, hosts: &Statuses) -> Vec<model::RouteEntry> {
-    let tasks = TaskCounts::of(store, service);
+    let mut tasks = TaskCounts::of(store, service);
+    if service.id == dashboard::SERVICE {
+        let managers = store
+            .nodes()
+            .filter(|node| node.spec.role == NodeRole::Manager);
+        tasks.desired = managers.count() as u64;
+        tasks.running = dashboard_nodes(store).len() as u64;
+    }
     let entry = |route: &Route, host: &str| {
         let is_redirect = host != route.host;
         let scheme = if route.is_plain { "http" } else { "https" };

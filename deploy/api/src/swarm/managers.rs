@@ -58,7 +58,8 @@ fn own_address(context: &Context) -> ManagerAddress {
         ..ManagerAddress::default()
     };
 
-    if let (Some(endpoint), Some(advertised)) = (&context.user_endpoint, status.node_addr) {
+    if let (Some(endpoint), Some(advertised)) = (&*context.user_endpoint.borrow(), status.node_addr)
+    {
         address.host = endpoint.url(advertised);
         address.authorities.clone_from(&endpoint.authorities_pem);
     }

@@ -26,7 +26,7 @@ async fn steer(context: &Context, request: Request, steering: Steering) -> Answe
     let cluster = Cluster::open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
     let change = ControlRequest::SteerService { id, steering };
-    cluster.submit(&request.caller, change).await?;
+    cluster.revise(&request, change).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -77,6 +77,8 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
         number: record.number,
         created_at: record.created_at.to_string(),
         author: hide::author(&request.caller, stack, &record.author),
+        claimed_author: hide::author(&request.caller, stack, &record.note.claim),
+        change_message: record.note.message.clone(),
         outcome: record.outcome.as_str().to_owned(),
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),

@@ -250,7 +250,7 @@ pub(crate) async fn import(context: Arc<Context>, mut request: Request) -> Answe
 
 async fn send_new(cluster: &Cluster, request: Request, change: ControlRequest) -> Answer {
     let admitted = cluster.admit(&request.caller, change, digests(&request));
-    match admitted.await?.send().await? {
+    match admitted.await?.with_note(request.note()?).send().await? {
         ControlResponse::Service(service, warnings) => {
             let warnings = Some(warnings).filter(|all| !all.is_empty());
             let body = serde_json::json!({ "ID": service.id.to_string(), "Warnings": warnings });
@@ -305,7 +305,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
         }
     };
     let admitted = cluster.admit(&request.caller, change, digests(&request));
-    match admitted.await?.send().await? {
+    match admitted.await?.with_note(request.note()?).send().await? {
         ControlResponse::Service(_, warnings) => {
             // A script that finds no status after its update would conclude that nothing is left to do.
             let is_pending = |store: &Store| {
@@ -335,7 +335,7 @@ pub(crate) async fn restart(context: Arc<Context>, request: Request) -> Answer {
         version: service.meta.version,
         spec,
     };
-    match cluster.submit(&request.caller, change).await? {
+    match cluster.revise(&request, change).await? {
         ControlResponse::Service(_, warnings) => json(&serde_json::json!({ "Warnings": warnings })),
         other => Err(unexpected(&other)),
     }

@@ -38,8 +38,9 @@ fn accepted(response: ControlResponse) -> Answer {
 
 pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
+    let note = request.note()?;
     let admitted = request::read(&context, &cluster, &mut request).await?;
-    accepted(admitted.send().await?)
+    accepted(admitted.with_note(note).send().await?)
 }
 
 pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer {
@@ -72,7 +73,7 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     let name = request.id().to_owned();
     let cluster = Cluster::open(&context).await?;
     let change = ControlRequest::RollbackStack { name, to };
-    accepted(cluster.submit(&request.caller, change).await?)
+    accepted(cluster.revise(&request, change).await?)
 }
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {

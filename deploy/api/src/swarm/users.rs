@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::object::{User, UserRole, UserSpec};
 use shoal_proto::route::parse_host;
+use tokio::time::timeout;
 
 use super::access::Cluster;
 use super::cluster::no_cluster;
@@ -16,10 +18,14 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Answer, json, json_status, no_content};
+use crate::user_endpoint::UserEndpoint;
 
 const NO_LISTENER: &str = "\
-    this manager has no TLS listener on which a user could connect: start its daemon with \
-    --users-addr 0.0.0.0:2376, or set \"users-addr\" in its daemon.json";
+    this manager has no TLS listener on which a user could connect: run `shoal swarm update \
+    --users-port 2376`, or add --dashboard-only for a user who needs no context";
+
+/// Time in which the daemon opens the port after the cluster has got its setting.
+const LISTENER_LIMIT: Duration = Duration::from_secs(3);
 
 fn user_json(user: &User) -> model::User {
     model::User {
@@ -60,8 +66,9 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
 
     let cluster = Cluster::open(&context).await?;
     let advertised = context.node.status().node_addr.ok_or_else(no_cluster)?;
-    let Some(endpoint) = &context.user_endpoint else {
-        return Err(Failure::conflict(NO_LISTENER).into());
+    let endpoint = match body.dashboard_only {
+        true => None,
+        false => Some(listener(&context, &cluster).await?),
     };
 
     let cluster_id = cluster.cluster().ok_or_else(no_cluster)?.id.to_string();
@@ -73,14 +80,34 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         .await?;
     let mut created = model::CreatedUser {
         user: user_json(&issued.user),
-        host: endpoint.url(advertised),
+        host: endpoint
+            .as_ref()
+            .map(|one| one.url(advertised))
+            .unwrap_or_default(),
         other_hosts: Vec::new(),
         cluster_id,
         certificate: issued.certificate_pem,
-        authorities: issued.authority_pem + &endpoint.authorities_pem,
+        authorities: issued.authority_pem
+            + &endpoint.map(|one| one.authorities_pem).unwrap_or_default(),
     };
     add_managers(&mut created, addresses);
     json_status(StatusCode::CREATED, &created)
+}
+
+async fn listener(context: &Context, cluster: &Cluster) -> Result<UserEndpoint, Failure> {
+    let port = cluster.cluster().and_then(|one| one.spec.access.users_port);
+    let mut endpoint = context.user_endpoint.clone();
+    if port.is_some() {
+        drop(timeout(LISTENER_LIMIT, endpoint.wait_for(Option::is_some)).await);
+    }
+
+    let found = endpoint.borrow().clone();
+    found.ok_or_else(|| match port {
+        Some(port) => Failure::conflict(format!(
+            "this manager cannot open port {port} for users: see `shoal problems`"
+        )),
+        None => Failure::conflict(NO_LISTENER),
+    })
 }
 
 /// Adds each address and authority once. Managers behind a load balancer share an address.

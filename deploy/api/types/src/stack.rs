@@ -229,6 +229,10 @@ pub struct StackRevision {
     pub created_at: String,
     /// The caller of the last deployment, named as in the audit; empty if it is unknown.
     pub author: String,
+    /// The person behind an author that is no user, as the client has told it; may be empty.
+    pub claimed_author: String,
+    /// The author's description of the change; may be empty.
+    pub change_message: String,
     pub state: StackState,
     /// Cause of a failure.
     pub message: String,

@@ -14,6 +14,9 @@ pub struct UserRequest {
     /// Hosts, or patterns such as `*.example.com`, that a deployer may route. Older daemons refuse the member.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub route_hosts: BTreeSet<String>,
+    /// Whether the user needs no listener, because it only signs in to the dashboard. Older daemons refuse the member.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dashboard_only: bool,
     /// Validity period in nanoseconds; `None` for a year.
     #[serde(rename = "TTL")]
     pub ttl: Option<i64>,
@@ -69,4 +72,26 @@ pub struct ManagerAddress {
     /// Certificates that vouch for an operator's certificate of the listener, in PEM format. Empty
     /// if its certificate is from the users' authority.
     pub authorities: String,
+}
+
+/// A link with which one browser signs in to the dashboard.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DashboardLink {
+    #[serde(rename = "URL")]
+    pub url: String,
+}
+
+/// A browser that has signed in to the dashboard, or an unused link.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DashboardSession {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub user: String,
+    pub is_link: bool,
+    /// The address from which the browser has signed in; empty for a link.
+    pub visitor: String,
+    pub created_at: String,
+    pub expires_at: String,
 }

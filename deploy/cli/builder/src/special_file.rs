@@ -6,7 +6,12 @@ use std::path::Path;
 use rustix::fs::FileType;
 
 #[cfg(target_os = "linux")]
-pub fn create(path: &Path, kind: FileType, mode: u32, (major, minor): (u32, u32)) -> io::Result<()> {
+pub fn create(
+    path: &Path,
+    kind: FileType,
+    mode: u32,
+    (major, minor): (u32, u32),
+) -> io::Result<()> {
     use rustix::fs::{CWD, Mode, makedev, mknodat};
 
     let device = makedev(major, minor);

@@ -92,6 +92,14 @@ impl Client {
         Self::of(Daemons::One(Connections::new(endpoint)))
     }
 
+    /// Creates a client that asks for no version, because the daemon is this program, too.
+    pub fn of_own_release(endpoint: Endpoint) -> Self {
+        Self {
+            daemons: Daemons::One(Connections::new(endpoint)),
+            version: OnceCell::new_with(Some(VERSION.to_owned())),
+        }
+    }
+
     /// Creates a client that takes another manager if one fails, as far as `scope` allows it.
     pub(crate) fn of_managers(managers: Managers, scope: Scope) -> anyhow::Result<Self> {
         let failover = Failover::new(managers, scope)?;

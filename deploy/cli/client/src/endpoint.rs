@@ -97,6 +97,24 @@ impl Endpoint {
         }
     }
 
+    /// Names the person who uses this client, for the history of revisions. On a socket, the daemon sees only a number.
+    pub(crate) fn author(&self) -> String {
+        let named = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
+        let user = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(named);
+        let user = user.unwrap_or_else(|| match rustix::process::getuid().as_raw() {
+            0 => "root".to_owned(),
+            number => number.to_string(),
+        });
+        let local = format!(
+            "{user}@{}",
+            rustix::system::uname().nodename().to_string_lossy()
+        );
+        match self {
+            Self::Ssh(remote) => format!("{local} via {}", remote.login()),
+            Self::Unix(_) | Self::Tcp(_) | Self::Tls(_) | Self::Shell(_) => local,
+        }
+    }
+
     /// Returns the value of the header `Host`.
     pub(crate) fn host_header(&self) -> String {
         match self {

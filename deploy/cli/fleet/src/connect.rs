@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use shoal_client::ssh::login::Login;
+use shoal_client::ssh::session;
 use shoal_client::ssh::shell::OPTIONS;
 use shoal_client::ssh::shell::{ControlSocket, Master, Root, Session, Shell};
 use shoal_kit::entropy::Entropy;
@@ -17,7 +18,6 @@ use shoal_render::prompt;
 use shoal_render::terminal;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::process::Command;
-use shoal_client::ssh::session;
 
 use super::board::side_by_side;
 
@@ -55,7 +55,11 @@ async fn log_in(login: &Login, may_ask: bool) -> anyhow::Result<(Master, String)
     created.with_context(|| format!("cannot create {}", folder.display()))?;
     let socket = ControlSocket(folder.join("master"));
 
-    let mut ssh = if may_ask { Command::new("ssh") } else { session::ssh() };
+    let mut ssh = if may_ask {
+        Command::new("ssh")
+    } else {
+        session::ssh()
+    };
     if !may_ask {
         ssh.args(["-o", "BatchMode=yes"]);
     }

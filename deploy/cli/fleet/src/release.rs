@@ -65,7 +65,8 @@ impl Release {
         let path = folder.path().join(DIGESTS);
         download(address, DIGESTS, &path).await?;
         let text = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();
-        let listing = Listing::parse(&text).with_context(|| format!("cannot read {DIGESTS} of {address}"))?;
+        let listing =
+            Listing::parse(&text).with_context(|| format!("cannot read {DIGESTS} of {address}"))?;
         Ok(Self(Place::Address(address.to_owned(), folder, listing)))
     }
 
@@ -96,8 +97,13 @@ impl Release {
                 Ok(Self(Place::ThisProgram(Source { path, digest })))
             }
             Own::Published { address, digests } => {
-                let listing = Listing::parse(digests).context("cannot read this client's digests")?;
-                Ok(Self(Place::Address(address.to_owned(), download_folder()?, listing)))
+                let listing =
+                    Listing::parse(digests).context("cannot read this client's digests")?;
+                Ok(Self(Place::Address(
+                    address.to_owned(),
+                    download_folder()?,
+                    listing,
+                )))
             }
             Own::Unknown => bail!(
                 "this client has no daemon, and belongs to no release: add --release with the HTTPS address or the \
@@ -116,7 +122,11 @@ impl Release {
             if source.path.exists() {
                 continue;
             }
-            let name = source.path.file_name().unwrap_or_default().to_string_lossy();
+            let name = source
+                .path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy();
             download(address, &name, &source.path).await?;
             ensure!(
                 digest(&source.path)? == source.digest,
@@ -142,7 +152,9 @@ impl Release {
             Place::ThisProgram(program) => (Architecture::of_processor(std::env::consts::ARCH)
                 == Some(architecture))
             .then(|| program.clone()),
-            Place::Folder(..) | Place::Address(..) => self.listed(|listing| listing.program(architecture)),
+            Place::Folder(..) | Place::Address(..) => {
+                self.listed(|listing| listing.program(architecture))
+            }
         };
         found.with_context(|| {
             let name = architecture.as_str();
@@ -218,7 +230,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_https_is_trusted() {
-        let refusal = Release::open(Path::new("http://localhost/v1")).await.unwrap_err();
+        let refusal = Release::open(Path::new("http://localhost/v1"))
+            .await
+            .unwrap_err();
         assert!(refusal.to_string().contains("https://"), "{refusal}");
     }
 }

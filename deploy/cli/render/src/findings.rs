@@ -1,6 +1,6 @@
 //! Shows the findings of the doctor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::{Finding, Report, Scope, Severity};
 
@@ -74,6 +74,23 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
         "{}: {message} [{check}]",
         capitalized(severity.as_str())
     )];
+    // Each service has a cure of its own, and these would fill many screens.
+    if most != usize::MAX
+        && *severity < Severity::Error
+        && entries.len() > 1
+        && group[0].object.kind == "service"
+    {
+        let names = BTreeSet::from_iter(group.iter().map(|one| &one.object.name));
+        if names.len() > 1 {
+            let shown = names.iter().take(most).map(ToString::to_string);
+            lines.push(format!(
+                "  service {}; --no-trunc shows the cures",
+                some_of(shown, names.len() as u64)
+            ));
+            lines.push(String::new());
+            return lines;
+        }
+    }
     for ((kind, detail, cure, file_cure, restarts_tasks), names) in entries.iter().take(most) {
         let shown = names.iter().take(most).map(ToString::to_string);
         let objects = format!("{kind} {}", some_of(shown, names.len() as u64));

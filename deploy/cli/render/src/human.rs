@@ -156,6 +156,17 @@ pub fn capitalized(text: &str) -> String {
         .unwrap_or_default()
 }
 
+/// Returns the name that the user has given a sent image, without the cluster's prefix and the image's id. Returns other
+/// names as they are.
+pub fn given_name(image: &str) -> &str {
+    let given = || {
+        let (_stack, rest) = image.strip_prefix("stack.invalid/")?.split_once('/')?;
+        let (name, id) = rest.split('@').next()?.rsplit_once('-')?;
+        (id.len() == 12 && name.contains(':')).then_some(name)
+    };
+    given().unwrap_or(image)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,5 +212,16 @@ mod tests {
         assert_eq!(short_id("abc"), "abc");
         assert_eq!(ellipsis("abcdef", 4), "abc…");
         assert_eq!(ellipsis("äöü", 3), "äöü");
+    }
+
+    #[test]
+    fn a_sent_image_has_its_given_name() {
+        let sent = "stack.invalid/shop/team/web-ui:v1-rc-0123456789ab";
+        assert_eq!(given_name(sent), "team/web-ui:v1-rc");
+        assert_eq!(
+            given_name(&format!("{sent}@sha256:00")),
+            "team/web-ui:v1-rc"
+        );
+        assert_eq!(given_name("web:1-0123456789ab"), "web:1-0123456789ab");
     }
 }

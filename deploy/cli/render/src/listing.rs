@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use shoal_proto::go_template::{LABELS, Template};
 
-use super::human::{printable, printable_json};
+use super::human::{given_name, printable, printable_json};
 use super::user_template::UserTemplate;
 use super::{output, table};
 
@@ -62,7 +62,14 @@ impl Listing {
         quiet: bool,
         rows: Vec<Row>,
     ) -> Result<String, String> {
-        let rows: Vec<Value> = rows.into_iter().map(Value::Object).collect();
+        let mut rows: Vec<Value> = rows.into_iter().map(Value::Object).collect();
+        // Scripts that name a format get the whole name of a sent image.
+        let images = rows.iter_mut().filter_map(|row| row.get_mut("Image"));
+        for image in images.filter(|_| format.is_none()) {
+            if let Some(name) = image.as_str().filter(|name| !name.contains('@')) {
+                *image = given_name(name).into();
+            }
+        }
         let format = format
             .filter(|format| !format.is_empty())
             .unwrap_or("table");

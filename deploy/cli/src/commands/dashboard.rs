@@ -3,10 +3,11 @@
 use anyhow::Context as _;
 use clap::Args;
 use http::StatusCode;
-use hyper::body::Incoming;
 use shoal_client::context::Context;
-use shoal_client::{ApiError, Request, is_not_found};
-use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error};
+use shoal_client::contexts;
+use shoal_client::{ApiError, Client, Request, is_not_found};
+use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error, Response};
+use shoal_proto::dashboard::SECRET_HEADER;
 use shoal_render::{output, terminal};
 
 use crate::commands::{node, service};
@@ -15,6 +16,7 @@ use crate::commands::{node, service};
 #[derive(Debug, Args)]
 #[command(
     after_help = "The dashboard listens on 127.0.0.1, and has the rights of the current context.
+For an address that colleagues can read, see 'shoal swarm update --dashboard'.
 
 Example:
   shoal dashboard
@@ -27,7 +29,7 @@ pub(crate) struct DashboardArgs {
 }
 
 impl DashboardArgs {
-    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+    pub(crate) async fn run(self, context: &Context, context_name: String) -> anyhow::Result<()> {
         let endpoint = context.client.endpoint();
         match context.client.fetch("/shoal/v1/summary").await {
             Err(error) if is_not_found(&error) => {
@@ -36,8 +38,12 @@ impl DashboardArgs {
             result => result?,
         };
 
+        let name = match context_name == contexts::DEFAULT {
+            true => context.info().await?.name,
+            false => context_name,
+        };
         let port = self.port.unwrap_or(0);
-        let dashboard = Dashboard::bind(port, Current(context))
+        let dashboard = Dashboard::bind(port, &name, Current(context))
             .await
             .with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
         output::note(format!(
@@ -72,17 +78,8 @@ async fn print_links(dashboard: &Dashboard<Current<'_>>) -> anyhow::Result<()> {
 struct Current<'a>(&'a Context);
 
 impl Backend for Current<'_> {
-    async fn send(&self, call: Call) -> Result<http::Response<Incoming>, Error> {
-        let mut request = Request::new(&self.0.client, call.method, call.target);
-        if let Some(body) = call.body {
-            request = request.body(body);
-        }
-        if call.is_upgrade {
-            request = request
-                .header("connection", "Upgrade".to_owned())
-                .header("upgrade", "tcp".to_owned());
-        }
-        request.send().await.map_err(for_browser)
+    async fn send(&self, call: Call) -> Result<Response, Error> {
+        pass_on(&self.0.client, call).await.map_err(without_sign_in)
     }
 
     async fn edit(&self, edit: Edit) -> Result<Vec<String>, Error> {
@@ -95,18 +92,37 @@ impl Backend for Current<'_> {
             }
             Edit::Activate { node } => node::activate(self.0, &node).await.map(|()| Vec::new()),
         };
-        warnings.map_err(for_browser)
+        warnings.map_err(for_browser).map_err(without_sign_in)
     }
+}
+
+/// Sends a call of the pages to a daemon.
+pub async fn pass_on(client: &Client, call: Call) -> Result<Response, Error> {
+    let mut request =
+        Request::new(client, call.method, call.target).header(SECRET_HEADER, call.secret);
+    if let Some(body) = call.body {
+        request = request.body(body);
+    }
+    if call.is_upgrade {
+        request = request
+            .header("connection", "Upgrade".to_owned())
+            .header("upgrade", "tcp".to_owned());
+    }
+    request.send().await.map_err(for_browser)
 }
 
 fn for_browser(error: anyhow::Error) -> Error {
     let Some(answer) = error.downcast_ref::<ApiError>() else {
         return Error::new(StatusCode::BAD_GATEWAY, format!("{error:#}"));
     };
-    let status = match StatusCode::from_u16(answer.status) {
-        // The pages would ask for a new link, which does not help a user whom the daemon refuses.
-        Ok(StatusCode::UNAUTHORIZED) => StatusCode::FORBIDDEN,
-        status => status.unwrap_or(StatusCode::BAD_GATEWAY),
-    };
-    Error::new(status, &answer.message)
+    let status = StatusCode::from_u16(answer.status);
+    Error::new(status.unwrap_or(StatusCode::BAD_GATEWAY), &answer.message)
+}
+
+/// The pages would ask for a new link, which does not help a user whose context the daemon refuses.
+fn without_sign_in(mut error: Error) -> Error {
+    if error.status == StatusCode::UNAUTHORIZED {
+        error.status = StatusCode::FORBIDDEN;
+    }
+    error
 }

@@ -16,9 +16,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{ClusterSpec, InitBody, JoinBody, UnlockBody};
 use shoal_client::context::Context;
+use shoal_fleet::release::Own;
 use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 use shoal_render::output;
-use shoal_fleet::release::Own;
 
 use crate::parse::duration;
 use crate::parse::flags::Switch as _;
@@ -418,6 +418,7 @@ impl SwarmArgs {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use shoal_api_types::{Document, Swarm};
 
     use super::*;
     use crate::testing::typed;

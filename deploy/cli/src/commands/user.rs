@@ -1,6 +1,7 @@
 //! The `user` command: people and programs that use the cluster with a role.
 
 mod create;
+mod sessions;
 
 use clap::{ArgGroup, Args, Subcommand};
 use jiff::Timestamp;
@@ -39,6 +40,7 @@ pub(crate) struct UserArgs {
 #[derive(Debug, Subcommand)]
 enum UserCommand {
     Create(create::CreateArgs),
+    Link(sessions::LinkArgs),
     /// List users
     #[command(alias = "list", after_help = "Example:\n  shoal user ls")]
     Ls {
@@ -56,6 +58,8 @@ enum UserCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
+    Sessions(sessions::ListArgs),
+    SignOut(sessions::SignOutArgs),
     /// Change the hosts that a deployer may route
     #[command(
         group = ArgGroup::new("change").required(true).multiple(true),
@@ -80,6 +84,9 @@ impl UserArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
             UserCommand::Create(args) => args.run(context).await,
+            UserCommand::Link(args) => args.run(context).await,
+            UserCommand::Sessions(args) => args.run(context).await,
+            UserCommand::SignOut(args) => args.run(context).await,
             UserCommand::Ls { format, quiet } => {
                 let users: Vec<User> = context.client.get(ROUTE).decode().await?;
                 let rows = users.into_iter().map(|user| user_row(user, context.now()));

@@ -1,4 +1,4 @@
-// Requests to the server of `shoal dashboard`.
+// Requests to the dashboard's server.
 
 import { Shared } from "../shared.js";
 
@@ -8,11 +8,14 @@ const TIMEOUT_MS = { GET: 15_000, POST: 120_000 };
 /** The daemon does not allow a request for this user. */
 export class Refusal extends Error {}
 
+/** Whether the managers serve the pages. They can then only read, and a cookie takes the place of the token. */
+export const isHosted = location.protocol === "https:";
+
 /** Empty while the browser is not signed in. */
-export const token = new Shared(localStorage.getItem("token") ?? "");
+export const token = new Shared(isHosted ? "cookie" : (localStorage.getItem("token") ?? ""));
 
 // Another tab has opened a new link.
-addEventListener("storage", () => token.set(localStorage.getItem("token") ?? ""));
+if (!isHosted) addEventListener("storage", () => token.set(localStorage.getItem("token") ?? ""));
 
 /**
  * Trades the code of a link for the token. After a used link, the browser keeps the token that it has.
@@ -26,6 +29,14 @@ export async function signIn(code) {
   localStorage.setItem("token", Token);
   token.set(Token);
 }
+
+export async function signOut() {
+  await request("POST", "/sign-out");
+  location.replace("/sign-in");
+}
+
+/** @type {() => Promise<{Name: string}>} */
+export const about = () => request("GET", "/about");
 
 /** @param {string} path */
 export const get = (path) => request("GET", `/api${path}`);
@@ -49,9 +60,14 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
 async function request(method, url, body, timeoutMs) {
   const sent = token.value;
   const response = await send(method, url, sent, body, timeoutMs);
-  if (response.status === 401 && token.value === sent) token.set("");
+  if (response.status === 401 && isHosted) location.replace("/sign-in");
+  else if (response.status === 401 && token.value === sent) token.set("");
 
-  const answer = JSON.parse((await response.text()) || "null");
+  // The proxy before the managers answers in plain text.
+  const text = await response.text();
+  if (!response.headers.get("content-type")?.includes("json"))
+    throw new Error(text.trim() || response.statusText);
+  const answer = JSON.parse(text || "null");
   if (response.status === 403) throw new Refusal(answer.message);
   if (!response.ok) throw new Error(answer?.message ?? response.statusText);
   return answer;
@@ -68,7 +84,7 @@ async function send(method, url, secret, body, timeoutMs = TIMEOUT_MS[method]) {
       headers: { authorization: `Bearer ${secret}` },
     });
   } catch (cause) {
-    const silent = signal.aborted ? "The manager" : "The command “shoal dashboard”";
+    const silent = signal.aborted || isHosted ? "The manager" : "The command “shoal dashboard”";
     throw new Error(`${silent} does not answer`, { cause });
   }
 }

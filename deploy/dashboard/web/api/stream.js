@@ -16,7 +16,10 @@ const RETRY_MS = 2000;
  * @param {Reader} reader
  */
 export function openStream(path, reader) {
-  const socket = new WebSocket(`ws://${location.host}/stream${path}`, ["shoal", token.value]);
+  const socket = new WebSocket(`${location.origin.replace("http", "ws")}/stream${path}`, [
+    "shoal",
+    token.value,
+  ]);
   let error = "";
 
   /** @param {string | Uint8Array} message */

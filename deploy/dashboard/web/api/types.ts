@@ -206,6 +206,8 @@ export interface Revision {
   Number: number;
   CreatedAt: string;
   Author?: string;
+  ClaimedAuthor?: string;
+  ChangeMessage?: string;
   Outcome: string;
   Message: string;
   Spec: ServiceSpec;
@@ -236,6 +238,11 @@ export interface RequestRates {
   /** Null without requests, as the next one is. */
   MedianSeconds: number | null;
   P95Seconds: number | null;
+}
+
+export interface Traffic {
+  Name: string;
+  Requests: RequestRates;
 }
 
 export interface Certificate {
@@ -301,6 +308,8 @@ export interface StackRevision {
   Number: number;
   CreatedAt: string;
   Author?: string;
+  ClaimedAuthor?: string;
+  ChangeMessage?: string;
   State: string;
   Message: string;
   RollbackTo: number | null;
@@ -379,6 +388,8 @@ export interface Answers {
   "/shoal/v1/stacks/*/history": StackRevision[];
   "/shoal/v1/summary": Summary;
   "/shoal/v1/usage/nodes": NodeUsage[];
+  "/shoal/v1/usage/tasks?only-requests=1": { Services?: Traffic[] };
+  "/shoal/v1/volumes": Volume[];
   "/shoal/v1/volumes?filters=*": Volume[];
   "/shoal/v1/volumes?size=1": Volume[];
   "/shoal/v1/volumes?size=1&filters=*": Volume[];

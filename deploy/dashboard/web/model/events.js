@@ -2,7 +2,7 @@
 
 /** @import { ClusterEvent } from "../api/types" */
 /** @import { Tone } from "./health.js" */
-import { capitalized, counted, withShortIds, withoutDigest } from "./format.js";
+import { capitalized, counted, withShortIds, imageName } from "./format.js";
 
 /**
  * The sentence is `kind`, `name` and `text` in a row, as in "Service web was removed."
@@ -54,9 +54,9 @@ const STATES = {
 /** @type {Record<string, (old: string, value: string) => string>} */
 const VALUES = {
   image: (old, value) =>
-    withoutDigest(old) === withoutDigest(value)
-      ? `got another build of ${withoutDigest(value)}`
-      : `changed its image from ${withoutDigest(old)} to ${withoutDigest(value)}`,
+    imageName(old) === imageName(value)
+      ? `got another build of ${imageName(value)}`
+      : `changed its image from ${imageName(old)} to ${imageName(value)}`,
   replicas: (old, value) => `was scaled from ${old} to ${counted(Number(value), "replica")}`,
   subnets: (_, value) => `has the subnets ${value.replaceAll(",", ", ")} now`,
   jobiteration: () => "began a run",
@@ -112,12 +112,18 @@ const ACTIONS = {
 /** @type {(event: ClusterEvent, nodeName: NodeNames) => Sentence} */
 export function describeEvent(event, nodeName) {
   const [text, tone = "idle"] = clause(event, nodeName);
-  const error = event.Actor.Attributes.error?.replace(/^task: /, "");
+  const { Attributes } = event.Actor;
+  const error = Attributes.error?.replace(/^task: /, "");
+  const message = Attributes["revision.message"];
+  const note = [message && `“${message}”`, Attributes["revision.author"]]
+    .filter(Boolean)
+    .join(", by ");
+  const end = note ? ` (${message ? "" : "by "}${note}).` : ".";
 
   return {
     kind: kindOf(event),
     name: nameOf(event, nodeName),
-    text: withShortIds(error ? `${text}: ${error}` : text).replace(/\.?$/, "."),
+    text: withShortIds(error ? `${text}: ${error}` : text).replace(/\.?$/, "") + end,
     tone,
   };
 }

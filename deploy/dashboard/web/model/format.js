@@ -65,8 +65,12 @@ export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
 /** @param {string} text */
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
-/** @param {string} image */
-export const withoutDigest = (image) => image.replace(/@sha256:\w+$/, "");
+/**
+ * Leaves out the digest, and the additions of the cluster to the name of a sent image.
+ * @param {string} image
+ */
+export const imageName = (image) =>
+  image.replace(/@sha256:\w+$/, "").replace(/^stack\.invalid\/[^/]+\/(.+:.+)-[\da-f]{12}$/, "$1");
 
 /**
  * Cuts digests and the IDs of containers and of the cluster's objects to twelve characters.

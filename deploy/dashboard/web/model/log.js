@@ -47,3 +47,13 @@ function parse(line, isError) {
   const [, time = "", taskId = "", text = line] = LINE.exec(line) ?? [];
   return { time, taskId, text: text.replace(ESCAPES, "").trimEnd(), isError };
 }
+
+/**
+ * Returns the parameters for two local times, of which each may be empty. The last minute belongs to the range.
+ * @param {{from: string, to: string}} range
+ */
+export function rangeQuery({ from, to }) {
+  /** @param {string} time */
+  const seconds = (time) => Math.max(new Date(time).getTime() / 1000, 1);
+  return (from && `&since=${seconds(from)}`) + (to && `&until=${seconds(to) + 60}`);
+}

@@ -70,12 +70,18 @@ function readable(field, text) {
   if (item && text.startsWith("{")) return item(JSON.parse(text));
   if (/^Resources\..*Bytes$/.test(field) && Number(text) > 0) return bytes(Number(text));
   if (/^Resources\..*NanoCPUs$/.test(field)) return cores(Number(text) / 1e9);
-  return ["Image", "Networks"].includes(field) ? withShortIds(text) : text;
+  // Two builds have one name, so the id of a sent image stays.
+  if (field === "Image")
+    return withShortIds(
+      text.replace(/^stack\.invalid\/[^/]+\/(.+)-([\da-f]{12})(@.*)?$/, "$1 ($2)"),
+    );
+  return field === "Networks" ? withShortIds(text) : text;
 }
 
-/** @param {string | undefined} author */
-export function authorName(author) {
+/** @param {{Author?: string, ClaimedAuthor?: string}} revision */
+export function authorName({ Author: author, ClaimedAuthor }) {
   if (!author) return "Unknown";
   if (author === "<hidden>") return "Hidden";
+  if (ClaimedAuthor) return `${ClaimedAuthor} (claimed)`;
   return author === "node:manager" ? "Automatic" : author;
 }

@@ -9,7 +9,7 @@ import { RESOURCES, amountOf, load, quantity } from "../model/usage.js";
 import {
   ago,
   badge,
-  button,
+  action,
   card,
   facts,
   labels,
@@ -36,8 +36,8 @@ export function NodePage({ node }) {
       status: badge(health),
       text: [roleName(node), node.Addr].filter(Boolean).join(" · "),
       actions: [
-        node.Availability !== "drain" && button("Drain", () => drain(node)),
-        node.Availability !== "active" && button("Activate", () => activate(node), "primary"),
+        node.Availability !== "drain" && action("Drain", () => drain(node)),
+        node.Availability !== "active" && action("Activate", () => activate(node), "primary"),
       ],
     }),
     isProblem(health) && notice(health.tone, health.reason),

@@ -3,7 +3,7 @@
 import { count, counted } from "../model/format.js";
 import { healthOf, urgentFirst } from "../model/health.js";
 import { amountOf, load } from "../model/usage.js";
-import { annotated, badge, button, link, pageHeader } from "../parts/basics.js";
+import { annotated, badge, action, link, pageHeader } from "../parts/basics.js";
 import { table } from "../parts/table.js";
 import { loadGauge, useUsage } from "../parts/usage.js";
 import { addNode } from "./join.js";
@@ -20,7 +20,7 @@ export function NodesPage({ nodes }) {
   return [
     pageHeader("Nodes", {
       text: `${counted(managers.length, "manager")} and ${counted(nodes.length - managers.length, "worker")}`,
-      actions: button("Add a node", () => addNode(managers), "primary"),
+      actions: action("Add a node", () => addNode(managers), "primary"),
     }),
     table({
       title: "All nodes",

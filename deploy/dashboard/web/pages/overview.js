@@ -24,13 +24,17 @@ import { h, html } from "../parts/html.js";
 import { list } from "../parts/list.js";
 import { loadFigure, useUsage } from "../parts/usage.js";
 import { RecentEvents } from "./events.js";
+import { BackupCard, TrafficCard } from "./overview/cards.js";
 import { problemList, verdict } from "./problems.js";
 
 /** In a larger cluster, each node is a square without a name. */
 const NAMED_NODES = 18;
 
-/** @param {{summary: Summary, problems: Resource<Problem[]>, isAdmin: boolean}} props */
-export function OverviewPage({ summary, problems, isAdmin }) {
+/**
+ * `linked` is the ID of the problem to which a notification has led; it may be empty.
+ * @param {{name: string, summary: Summary, problems: Resource<Problem[]>, linked: string, isAdmin: boolean}} props
+ */
+export function OverviewPage({ name, summary, problems, linked, isAdmin }) {
   const { Nodes, Services } = summary;
   const stacks = useResource("/shoal/v1/stacks");
   const listed = problems.data ?? [];
@@ -39,17 +43,25 @@ export function OverviewPage({ summary, problems, isAdmin }) {
   const waiting = others.filter((one) => isProblem(one.health));
   const changing = others.filter((one) => !isProblem(one.health));
   const silenced = listed.filter((problem) => problem.MutedUntil);
+  const named = listed.filter((problem) => problem.ID === linked);
   const isRated = Nodes.every((node) => node.Health);
-  const text = `${counted(Services.length, "service")} on ${counted(Nodes.length, "node")}`;
+  const text = `${name && `${name} · `}${counted(Services.length, "service")} on ${counted(Nodes.length, "node")}`;
 
   return html`
     ${pageHeader("Overview", { text })}
     ${isRated ? verdict(problems) : notice("warn", "This daemon is too old to report health: upgrade it.")}
-    ${problemList("Problems", unmuted(listed), isAdmin)}
+    ${linked && problems.data && named.length === 0 && notice("good", `The problem ${linked} has ended.`)}
+    ${problemList("From your notification", named, isAdmin)}
+    ${problemList(
+      "Problems",
+      unmuted(listed).filter((problem) => problem.ID !== linked),
+      isAdmin,
+    )}
     ${list({ title: "Worth a look", items: waiting, show: concern })}
     ${list({ title: "In progress", items: changing, show: concern })}
     <div class="figures">${counts(summary)}${h(Loads, { nodes: Nodes })}</div>
     <div class="columns">
+      ${h(TrafficCard, null)}${h(BackupCard, null)}
       ${card("Nodes", nodeMap(Nodes), link("All nodes", "nodes"))}
       ${card("Recent changes", h(RecentEvents, { nodes: Nodes }), link("All events", "events"))}
     </div>

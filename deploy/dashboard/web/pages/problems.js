@@ -6,7 +6,7 @@
 import { post } from "../api/client.js";
 import { capitalized, counted } from "../model/format.js";
 import { unmuted } from "../model/problems.js";
-import { ago, badge, button, moment, notice, objectName, withCode } from "../parts/basics.js";
+import { ago, badge, action, moment, notice, objectName, withCode } from "../parts/basics.js";
 import { ask, choice } from "../parts/dialog.js";
 import { html } from "../parts/html.js";
 import { list } from "../parts/list.js";
@@ -43,9 +43,9 @@ const kindName = ({ Kind }) => capitalized(Kind.replaceAll("-", " "));
 /** @type {(problem: Problem, isAdmin: boolean) => View} */
 function entry(problem, isAdmin) {
   const { ID, Urgency, Since, Cause, Next, MutedUntil } = problem;
-  const action = MutedUntil
-    ? button("Unmute", () => unmute(problem), "small")
-    : button("Mute", () => mute(problem), "small");
+  const toggle = MutedUntil
+    ? action("Unmute", () => unmute(problem), "small")
+    : action("Mute", () => mute(problem), "small");
 
   return html`<article key=${ID} class="problem">
     <span>${badge({ tone: MutedUntil ? "idle" : Urgency, label: kindName(problem) })}</span>
@@ -58,7 +58,7 @@ function entry(problem, isAdmin) {
       <small
         >${MutedUntil ? ["Muted until ", moment(MutedUntil)] : Since && ["Began ", ago(Since)]}</small
       >
-      ${isAdmin && action}
+      ${isAdmin && toggle}
     </div>
   </article>`;
 }

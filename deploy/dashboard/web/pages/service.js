@@ -2,6 +2,7 @@
 
 /** @import { Service, Tasks } from "../api/types" */
 /** @import { View } from "../parts/html.js" */
+import { isHosted } from "../api/client.js";
 import { useResource } from "../api/resource.js";
 import { capitalized } from "../model/format.js";
 import { healthOf, isJob, isProblem } from "../model/health.js";
@@ -20,7 +21,7 @@ import { TerminalTab } from "./service/terminal.js";
 import { UsageCharts } from "./service/usage.js";
 import { modeName } from "./services.js";
 
-const TABS = ["status", "logs", "terminal", "history"];
+const TABS = ["status", "logs", ...(isHosted ? [] : ["terminal"]), "history"];
 
 /** @param {{service: Service, tab: string}} props */
 export function ServicePage({ service, tab }) {

@@ -11,7 +11,7 @@ import {
   ago,
   annotated,
   badge,
-  button,
+  action,
   chips,
   link,
   loaded,
@@ -99,13 +99,16 @@ function History({ stack }) {
         Revision: (one) =>
           annotated(`#${one.Number}`, one.RollbackTo && `restores #${one.RollbackTo}`),
         Outcome: (one) => annotated(badge(outcome(one.State)), one.Message),
-        Changes: (one) => chips(one.ChangedServices),
-        Author: (one) => authorName(one.Author),
+        Changes: (one) => [
+          one.ChangeMessage && html`<p>${one.ChangeMessage}</p>`,
+          chips(one.ChangedServices),
+        ],
+        Author: (one) => authorName(one),
         Created: (one) => ago(one.CreatedAt),
         Action: (one) =>
           one.Number === stack.Revision
             ? muted("Current")
-            : button("Restore", () => rollBack(stack, one), "small"),
+            : action("Restore", () => rollBack(stack, one), "small"),
       },
     }),
   );

@@ -2,7 +2,8 @@
 
 /** @import { View } from "./html.js" */
 /** @import { Tone } from "../model/health.js" */
-import { age, capitalized, clock, withoutDigest } from "../model/format.js";
+import { isHosted } from "../api/client.js";
+import { age, capitalized, clock, imageName } from "../model/format.js";
 import { pathOf } from "../model/problems.js";
 import { html } from "./html.js";
 
@@ -22,7 +23,7 @@ export const muted = (text) => html`<span class="muted">${text}</span>`;
 export const empty = (text) => html`<p class="empty">${text}</p>`;
 
 /** @param {string} name */
-export const image = (name) => html`<code title=${name}>${withoutDigest(name)}</code>`;
+export const image = (name) => html`<code title=${name}>${imageName(name)}</code>`;
 
 /** @type {(main: View, note: View) => View} */
 export const annotated = (main, note) => [main, note && html`<small>${note}</small>`];
@@ -31,6 +32,12 @@ export const annotated = (main, note) => [main, note && html`<small>${note}</sma
 export function button(label, onClick, kind) {
   return html`<button type="button" class=${kind} onClick=${onClick}>${label}</button>`;
 }
+
+/**
+ * A button that changes the cluster. The pages that the managers serve have none.
+ * @type {typeof button}
+ */
+export const action = (label, onClick, kind) => !isHosted && button(label, onClick, kind);
 
 /**
  * Shows a message of the daemon, which puts commands between backticks.

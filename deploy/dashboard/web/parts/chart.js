@@ -11,7 +11,7 @@ import { html } from "./html.js";
 /**
  * @typedef {object} Metric
  * @property {string} title
- * @property {{value: (point: Partial<UsagePoint>) => number | null | undefined, label: string}[]} series
+ * @property {{value: (point: Partial<UsagePoint>) => number | null | undefined, label: string, tone?: "bad"}[]} series
  * @property {(value: number) => string} format
  * @property {number} smallestTop Keeps the noise of an idle service from filling the chart.
  * @property {number[]} [steps] The distances that the lines of the grid may have.
@@ -40,10 +40,10 @@ export function Chart({ metric, usage }) {
 
   const pointed = usage.Points.find((one) => one.Time === pointedTime);
   const point = pointed ?? usage.Points.at(-1);
-  const values = metric.series.map(({ value, label }, index) => {
+  const values = metric.series.map(({ value, label, tone }, index) => {
     const number = point && value(point);
     const text = typeof number === "number" ? metric.format(number) : "–";
-    return html`<span class="key series-${index}">${text} ${muted(label)}</span>`;
+    return html`<span class="key ${tone ?? `series-${index}`}">${text} ${muted(label)}</span>`;
   });
   const canvas = html`<div
     class="chart"
@@ -93,8 +93,8 @@ function options(metric, onPoint) {
     ticks: { show: false },
     grid: { stroke: style.getPropertyValue("--line"), width: 1 },
   };
-  const lines = metric.series.map((_, index) => {
-    const stroke = style.getPropertyValue(`--series-${index}`);
+  const lines = metric.series.map(({ tone }, index) => {
+    const stroke = style.getPropertyValue(`--${tone ?? `series-${index}`}`);
     return { stroke, fill: `${stroke}1a`, width: 1.5, points: { space: 40 } };
   });
 

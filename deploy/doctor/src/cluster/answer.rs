@@ -10,8 +10,9 @@ use shoal_proto::time::Timestamp;
 
 use crate::check::MANAGER_UNREACHABLE;
 use crate::finding::{Finding, Object, Report, Scope};
+use crate::firewall::{Firewall, allow};
 use crate::host::{Host, Memory};
-use crate::shell::{START, allow};
+use crate::shell::START;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -26,6 +27,7 @@ pub struct Answer {
     pub(super) sockets: Vec<PathBuf>,
     pub(super) backup_age: Option<Duration>,
     pub(super) memory: Memory,
+    pub(super) firewalls: Vec<Firewall>,
 }
 
 /// A TCP connection that a node could not open.
@@ -53,6 +55,7 @@ impl Answer {
             sockets: daemon.sockets,
             backup_age: daemon.backup_age,
             memory: host.memory,
+            firewalls: host.firewalls,
         }
     }
 
@@ -61,7 +64,7 @@ impl Answer {
         for dial in self.failed_dials {
             let manager = Object::node(&dial.addr.ip().to_string());
             self.findings
-                .push(dial.of_absent_manager(&manager, own_addr));
+                .push(dial.of_absent_manager(&manager, own_addr, &self.firewalls));
         }
         Report::new(Scope::Node, vec![self.name], self.findings)
     }
@@ -77,12 +80,18 @@ impl Answer {
 }
 
 impl FailedDial {
-    /// Explains the failure if nothing shows that the manager's daemon runs.
-    pub(super) fn of_absent_manager(self, manager: &Object, sender: Option<IpAddr>) -> Finding {
+    /// Explains the failure if nothing shows that the manager's daemon runs. The manager names no firewall, so the cure
+    /// takes it for one with the sender's `firewalls`.
+    pub(super) fn of_absent_manager(
+        self,
+        manager: &Object,
+        sender: Option<IpAddr>,
+        firewalls: &[Firewall],
+    ) -> Finding {
         let (state, cure) = match sender.filter(|_| !self.is_refused) {
             Some(sender) => (
                 "is blocked or switched off",
-                allow(sender, "tcp", self.addr.port()),
+                allow(firewalls, sender, "tcp", self.addr.port()),
             ),
             None => (
                 "refuses connections: the daemon is stopped or locked",

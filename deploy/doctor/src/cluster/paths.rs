@@ -15,7 +15,8 @@ use crate::check::{
     ADDRESS_FAMILY, ADDRESS_TAKEN, PATH_MTU, PATH_NOT_CHECKED, PLAIN_OVERLAY, PORT_BLOCKED,
 };
 use crate::finding::{Finding, Object};
-use crate::shell::{allow, stop_holder};
+use crate::firewall::allow;
+use crate::shell::stop_holder;
 
 /// A published port makes all nodes join the routing mesh, even if its service has no task.
 const START_PROBES: &str = "shoal service create --detach --name path-probe --replicas 0 \
@@ -89,7 +90,7 @@ fn check_dials(cluster: &Cluster) -> Vec<Finding> {
                 continue;
             };
             findings.push(match is_silent(owner) {
-                true => dial.of_absent_manager(&owner.object(), Some(source)),
+                true => dial.of_absent_manager(&owner.object(), Some(source), &answer.firewalls),
                 false => blocked(owner, (sender, source), "tcp", dial.addr.port()),
             });
         }
@@ -106,7 +107,12 @@ fn blocked(node: &Node, (sender, source): End<'_>, protocol: &str, port: u16) ->
         protocol.to_uppercase(),
         sender.name
     );
-    PORT_BLOCKED.found(&node.object(), detail, allow(source, protocol, port))
+    let firewalls = node.answer().map_or(&[][..], |answer| &answer.firewalls);
+    PORT_BLOCKED.found(
+        &node.object(),
+        detail,
+        allow(firewalls, source, protocol, port),
+    )
 }
 
 struct Fault<'a> {

@@ -28,7 +28,7 @@ pub(super) fn is_visible(caller: &Caller, store: &Store, snapshot: &Snapshot) ->
             .is_some_and(|cluster| cluster.id.to_string() == snapshot.cluster)
     };
     caller
-        .limits()
+        .personal_limits()
         .is_none_or(|user| deploys(user, &snapshot.stack) && is_own())
 }
 

@@ -56,7 +56,7 @@ pub async fn call(
     let client = client.map_err(|failure| refusal(failure.message))?;
 
     let letter = Letter {
-        cluster: store.cluster().map(|one| one.id).unwrap_or_default(),
+        store,
         receiver,
         message,
     };

@@ -3,7 +3,9 @@
 use http::header::CONTENT_TYPE;
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
-use shoal_proto::id::ClusterId;
+use shoal_manager_core::store::Store;
+use shoal_proto::note::shown_author;
+use shoal_proto::problem::Kind;
 use shoal_proto::receiver::{Entry, Form, Message, Receiver};
 
 /// Discord takes 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
@@ -13,7 +15,7 @@ const LONGEST_LINE_CHARACTERS: usize = 300;
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 pub(super) struct Letter<'a> {
-    pub cluster: ClusterId,
+    pub store: &'a Store,
     pub receiver: &'a Receiver,
     /// `None` for a test.
     pub message: Option<&'a Message>,
@@ -54,13 +56,13 @@ impl Letter<'_> {
     fn json(&self) -> Value {
         let message = self.message.cloned().unwrap_or_default();
         json!({
-            "Cluster": self.cluster.to_string(),
+            "Cluster": self.store.cluster().map(|one| one.id).unwrap_or_default().to_string(),
             "Receiver": self.receiver.name,
             "Test": self.message.is_none(),
             "Number": message.number,
             "Time": self.message.map(|message| message.time.whole_seconds().to_string()),
             "Text": self.text(str::to_owned),
-            "Problems": Vec::from_iter(message.entries.iter().map(entry_json)),
+            "Problems": Vec::from_iter(message.entries.iter().map(|entry| self.entry_json(entry))),
             "Omitted": message.omitted,
             "Dropped": message.dropped,
         })
@@ -100,7 +102,7 @@ impl Letter<'_> {
         let mut text = title;
         let mut omitted = message.omitted;
         for entry in &message.entries {
-            let lines = lines_of(entry).into_iter();
+            let lines = self.lines_of(entry).into_iter();
             let part = String::from_iter(lines.map(|line| format!("\n{}", escape(&plain(&line)))));
             match text.len() + part.len() <= LONGEST_TEXT_BYTES {
                 true => text.push_str(&part),
@@ -115,17 +117,63 @@ impl Letter<'_> {
         }
         text
     }
-}
 
-fn lines_of(entry: &Entry) -> Vec<String> {
-    let summary = &entry.problem.summary;
-    let since = entry.since.whole_seconds();
-    match entry.ended_at.map(|end| end.whole_seconds()) {
-        Some(end) => vec![format!("Resolved: {summary} (from {since} to {end})")],
-        None => vec![
-            format!("Problem: {summary} (since {since})"),
-            format!("  Next: {}", entry.problem.next),
-        ],
+    fn lines_of(&self, entry: &Entry) -> Vec<String> {
+        let summary = &entry.problem.summary;
+        let since = entry.since.whole_seconds();
+        if let Some(end) = entry.ended_at.map(|end| end.whole_seconds()) {
+            return vec![format!("Resolved: {summary} (from {since} to {end})")];
+        }
+
+        let mut lines = vec![format!("Problem: {summary} (since {since})")];
+        if let Some((author, message)) = self.change(entry) {
+            lines.extend((!author.is_empty()).then(|| format!("  Author: {author}")));
+            lines.extend((!message.is_empty()).then(|| format!("  Change: {message}")));
+        }
+        lines.push(format!("  Next: {}", entry.problem.next));
+        lines.extend(self.link(entry).map(|link| format!("  {link}")));
+        lines
+    }
+
+    /// Returns the author and the message of a failed update.
+    fn change(&self, entry: &Entry) -> Option<(String, &str)> {
+        let service = self.store.service_by_name(&entry.problem.name);
+        let service = service.filter(|_| entry.problem.kind == Kind::Update)?;
+        let revision = service.last_change(entry.since)?;
+        Some((
+            shown_author(&revision.author, &revision.note.claim),
+            &revision.note.message,
+        ))
+    }
+
+    /// Discord's escapes would break a link with `#`, `_` or `*`. So the problem's key is in hexadecimal escapes, and in
+    /// the query.
+    fn link(&self, entry: &Entry) -> Option<String> {
+        let host = self.store.dashboard_host()?;
+        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-:".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        let key = String::from_iter(entry.problem.key().to_string().bytes().map(escape));
+        Some(format!("https://{host}/?problem={key}"))
+    }
+
+    fn entry_json(&self, entry: &Entry) -> Value {
+        let problem = &entry.problem;
+        let (author, message) = self.change(entry).unzip();
+        json!({
+            "ID": problem.key().to_string(),
+            "Kind": problem.kind.as_str(),
+            "Urgency": problem.urgency(),
+            "Object": {"Kind": problem.object_kind(), "Name": problem.name},
+            "Since": entry.since.whole_seconds().to_string(),
+            "EndedAt": entry.ended_at.map(|end| end.whole_seconds().to_string()),
+            "Summary": problem.summary,
+            "Next": problem.next,
+            "Author": author,
+            "ChangeMessage": message,
+            "Link": self.link(entry),
+        })
     }
 }
 
@@ -135,23 +183,14 @@ fn plain(line: &str) -> String {
     String::from_iter(characters.map(|one| if one.is_control() { ' ' } else { one }))
 }
 
-fn entry_json(entry: &Entry) -> Value {
-    let problem = &entry.problem;
-    json!({
-        "ID": problem.key().to_string(),
-        "Kind": problem.kind.as_str(),
-        "Urgency": problem.urgency(),
-        "Object": {"Kind": problem.object_kind(), "Name": problem.name},
-        "Since": entry.since.whole_seconds().to_string(),
-        "EndedAt": entry.ended_at.map(|end| end.whole_seconds().to_string()),
-        "Summary": problem.summary,
-        "Next": problem.next,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use shoal_manager_core::store::change::Change;
+    use shoal_proto::note::Note;
+    use shoal_proto::object::{Cluster, Service};
     use shoal_proto::problem::Problem;
+    use shoal_proto::rollout::Revision;
+    use shoal_proto::time::Timestamp;
 
     use super::*;
 
@@ -165,7 +204,7 @@ mod tests {
             ..Entry::default()
         };
         check(Letter {
-            cluster: ClusterId::default(),
+            store: &Store::default(),
             receiver: &Receiver::default(),
             message: Some(&Message {
                 entries: vec![entry; count],
@@ -191,6 +230,49 @@ mod tests {
                 assert_eq!(discord["allowed_mentions"], json!({"parse": []}));
                 assert!(!letter.json().to_string().contains("hunter2"));
             },
+        );
+    }
+
+    #[test]
+    fn a_failed_update_names_its_author_and_message_as_text_and_has_a_link() {
+        let mut service = Service::default();
+        service.spec.name = "my_web".into();
+        service.revision = Some(Revision {
+            author: "ci".into(),
+            note: Note::new("<!channel> fix", "").unwrap(),
+            ..Revision::default()
+        });
+        let mut cluster = Cluster::default();
+        cluster.spec.access.dashboard_host = Some("shoal.test".into());
+        let mut store = Store::default();
+        let changes = [Change::put(cluster), Change::put(service)];
+        store.apply(1, Timestamp::ZERO, &changes).unwrap();
+
+        let entry = Entry {
+            problem: Problem {
+                kind: Kind::Update,
+                name: "my_web".into(),
+                ..Problem::default()
+            },
+            ..Entry::default()
+        };
+        let letter = Letter {
+            store: &store,
+            receiver: &Receiver::default(),
+            message: Some(&Message {
+                entries: vec![entry],
+                ..Message::default()
+            }),
+        };
+        let slack = letter.for_slack();
+        let text = slack["text"].as_str().unwrap();
+        assert!(
+            text.contains("Author: ci\n  Change: &lt;!channel&gt; fix\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("https://shoal.test/?problem=update:my%5Fweb"),
+            "{text}"
         );
     }
 

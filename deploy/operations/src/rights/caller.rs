@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use shoal_proto::dashboard::Session;
 use shoal_proto::error::Failure;
+use shoal_proto::note::MANAGERS;
 use shoal_proto::object::{User, UserRole, UserSpec};
 
 use super::ownership::Refusal;
@@ -20,11 +22,43 @@ pub enum Caller {
         common_name: String,
     },
     User(Arc<User>),
+    Browser(Arc<Browser>),
     /// A manager on its stream to this node. The manager has checked the rights of its own caller.
     Manager,
 }
 
+/// The holder of a user's link to the dashboard, or of a session.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Browser {
+    pub user: UserSpec,
+    pub session: Session,
+    /// The user with the role of a viewer.
+    limits: UserSpec,
+}
+
 impl Caller {
+    pub fn browser(user: &UserSpec, session: &Session) -> Self {
+        Self::Browser(Arc::new(Browser {
+            user: user.clone(),
+            session: session.clone(),
+            limits: UserSpec {
+                name: user.name.clone(),
+                role: UserRole::Viewer,
+                ..UserSpec::default()
+            },
+        }))
+    }
+
+    /// Returns the limits of the person: for a browser, those of its user. They decide only about names and lists.
+    pub fn personal_limits(&self) -> Option<&UserSpec> {
+        match self {
+            Self::Browser(browser) => {
+                Some(&browser.user).filter(|user| user.role != UserRole::Admin)
+            }
+            _ => self.limits(),
+        }
+    }
+
     /// Returns the name for `whoami` and the audit. Only the names of users have no colon.
     pub fn name(&self) -> String {
         match self {
@@ -33,7 +67,8 @@ impl Caller {
             Self::Tcp => "tcp:anonymous".to_owned(),
             Self::Operator { common_name } => format!("cert:{common_name}"),
             Self::User(user) => user.spec.name.clone(),
-            Self::Manager => shoal_manager::duty::AUTHOR.to_owned(),
+            Self::Browser(browser) => browser.user.name.clone(),
+            Self::Manager => MANAGERS.to_owned(),
         }
     }
 
@@ -47,10 +82,12 @@ impl Caller {
             .map_or(Ok(()), |user| Err(Refusal::for_admins(option).of(user)))
     }
 
-    /// Returns the role and the stacks of a viewer or a deployer; `None` for a caller with all rights.
+    /// Returns the role and the stacks of a viewer or a deployer; `None` for a caller with all rights. A browser
+    /// counts as a viewer, whatever its user is.
     pub fn limits(&self) -> Option<&UserSpec> {
         match self {
             Self::User(user) => Some(&user.spec).filter(|user| user.role != UserRole::Admin),
+            Self::Browser(browser) => Some(&browser.limits),
             Self::Socket { .. } | Self::Tcp | Self::Operator { .. } | Self::Manager => None,
         }
     }

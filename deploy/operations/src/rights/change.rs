@@ -150,6 +150,7 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
         Request::Certificates(CertificateRequest::Retry(host)) => {
             routes::check_retry(deployer, host)
         }
+        Request::ChangeSessions { user, .. } if *user == deployer.user.name => Ok(()),
         _ => Err(Refusal::needs(UserRole::Admin)),
     }
 }

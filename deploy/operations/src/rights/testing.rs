@@ -35,6 +35,7 @@ fn user(role: UserRole) -> User {
             stacks: stack.into_iter().collect(),
         },
         certificate_digest: role.as_str().to_owned(),
+        sessions: Vec::new(),
         created_at: Timestamp::ZERO,
         expires_at: Timestamp::from_seconds(VALID_SECONDS.into()),
     }

@@ -20,17 +20,26 @@ pub(crate) fn for_users(
     let addresses = listeners.iter().filter_map(tls_address);
     let shared = addresses.min_by_key(|addr| addr.ip().is_loopback());
 
-    let mut endpoint = match (settings.users.addr, shared, &settings.tls) {
+    let endpoint = match (settings.users.addr, shared, &settings.tls) {
         (Some(addr), _, _) => at(addr),
         (None, Some(addr), Some(files)) if files.authority.is_some() => with_files(addr, files)?,
         _ => return Ok(None),
     };
 
+    Ok(Some(as_advertised(endpoint, settings)))
+}
+
+/// Describes the listener of the cluster's setting, which serves all addresses.
+pub(crate) fn at_port(port: u16, settings: &Settings) -> UserEndpoint {
+    as_advertised(at(([0; 4], port).into()), settings)
+}
+
+fn as_advertised(mut endpoint: UserEndpoint, settings: &Settings) -> UserEndpoint {
     if let Some(advertised) = &settings.users.advertised {
         endpoint.hosts = vec![advertised.host.clone()];
         endpoint.port = advertised.port.unwrap_or(endpoint.port);
     }
-    Ok(Some(endpoint))
+    endpoint
 }
 
 fn tls_address(listener: &Listener) -> Option<SocketAddr> {

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory};
+use shoal_host::rootfs::RootfsMount;
 use shoal_image::Digest;
 use shoal_image::layer::LayerStore;
 use shoal_image::layer::stream::Limits;
 use shoal_image::snapshot::{MountedRoot, PrepareOptions, SnapshotDriver, Snapshots};
 use shoal_image::tar::write::{END, blank, header, padding};
 use shoal_image::tar::{EntryKind, TarEntry};
-use shoal_host::rootfs::RootfsMount;
 
 struct Fixture {
     host: tempfile::TempDir,

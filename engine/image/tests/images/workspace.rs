@@ -10,6 +10,7 @@ use futures::StreamExt;
 use serde_json::json;
 use serde_json::value::RawValue;
 use shoal_engine_sys::fs::{self, Directory, attribute, handle_path, set_attribute};
+use shoal_host::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
 use shoal_image::layer::LayerPin;
 use shoal_image::layer::stream::Limits;
 use shoal_image::platform::Platform;
@@ -20,7 +21,6 @@ use shoal_image::{
     ImageStoreOptions, LayerForm, Packing, Workspace,
 };
 use shoal_kit::clock::ManualClock;
-use shoal_host::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
 use shoal_model::{Filters, ImageListOptions};
 use shoal_proto::time::Timestamp;
 

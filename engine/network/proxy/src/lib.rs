@@ -38,6 +38,7 @@ mod tests;
 mod tls;
 
 pub use client::{Options, Proxy};
+pub use process::confine::drop_privileges;
 pub use process::main;
 pub use request::check::check_request;
 pub use server::proxy_protocol::check_proxy_header;

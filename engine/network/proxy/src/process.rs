@@ -1,6 +1,6 @@
 //! The proxy's process: its start, its threads and its end.
 
-mod confine;
+pub(crate) mod confine;
 mod control;
 
 use std::ffi::OsString;

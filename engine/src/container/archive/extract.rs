@@ -21,10 +21,10 @@ use shoal_engine_sys::fs::{
 use shoal_proto::error::{Failure, chain};
 
 use super::{as_path, write_failed};
+use shoal_host::remap::IdMap;
 use shoal_image::layer::apply::set_attributes;
 use shoal_image::layer::path::{PathError, clean};
 use shoal_image::tar::{EntryKind, NoTap, TarEntry, TarReader};
-use shoal_host::remap::IdMap;
 
 /// Maximum number of directories whose modification times are kept in memory. When the limit is
 /// reached, the times are set before the extraction continues.

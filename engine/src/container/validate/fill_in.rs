@@ -1,7 +1,7 @@
 //! Default values for settings that a create request leaves empty.
 
-use shoal_model::HostConfig;
 use shoal_host::options::EngineOptions;
+use shoal_model::HostConfig;
 
 const MIB: i64 = 1024 * 1024;
 

@@ -36,6 +36,7 @@ pub(super) fn update(
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
     validate::check_route_nodes(&spec.routing.nodes, store)?;
+    validate::check_dashboard(spec, store)?;
     specs::check_cluster(spec, store)?;
     crate::cluster::privileges::check_cluster(spec, store)?;
     crate::network::encryption::check_cluster(spec.encryption, store)?;
@@ -44,6 +45,13 @@ pub(super) fn update(
     updated.longest_cert_expiry = cluster
         .longest_cert_expiry
         .max(cluster.spec.node_cert_expiry);
+    // Browsers go on sending their cookies to the former host, which a service may get next.
+    if spec.access.dashboard_host != cluster.spec.access.dashboard_host {
+        updated
+            .users
+            .iter_mut()
+            .for_each(|user| user.sessions.clear());
+    }
     if let Some(root) = root {
         aim_at(store, &mut updated.root_ca, root);
     }

@@ -81,12 +81,12 @@ fn check_hosts(spec: &UserSpec) -> Result<(), Failure> {
     Ok(())
 }
 
-fn position(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
+pub(super) fn position(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
     let index = cluster.users.iter().position(|user| user.spec.name == name);
     index.ok_or_else(|| Failure::not_found(format!("user {name} not found")))
 }
 
-fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
+pub(super) fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
     let cluster = store.cluster().map(|cluster| Cluster::clone(cluster));
     cluster.ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::assignment::AssignmentItem;
+use shoal_proto::dashboard;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Node, Service, Task};
 use shoal_proto::route::{CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord};
-use shoal_proto::spec::{Availability, ServiceSpec};
+use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
 
 use super::Items;
 use crate::network::routes::{enforced_guard, enforced_routes, has_guard, presented, serves};
@@ -22,7 +23,7 @@ pub(super) fn records(store: &Store, node: NodeId) -> Vec<AssignmentItem> {
         return Vec::new();
     };
 
-    let services = store.routed_services();
+    let services = store.routed_services().chain(store.dashboard());
     let mut items = Vec::from_iter(services.filter_map(|one| route(store, one.id)));
     if proxy.serves {
         let hosts = store.routed_hosts();
@@ -52,7 +53,7 @@ fn proxy(store: &Store, node: NodeId) -> Option<Arc<ProxyRecord>> {
 }
 
 fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
-    let service = store.service(id)?;
+    let service = store.route_owner(id)?;
     if service.pending_delete || service.spec.routes.is_empty() {
         return None;
     }
@@ -77,7 +78,18 @@ fn route(store: &Store, id: ServiceId) -> Option<AssignmentItem> {
         gates,
         is_starting: !tasks().any(|task| task.is_serving())
             && tasks().any(|task| task.is_runnable() && task.is_on_node()),
+        managers: match id == dashboard::SERVICE {
+            true => dashboard_nodes(store),
+            false => Vec::new(),
+        },
     })))
+}
+
+/// Returns the managers that get the requests for the dashboard.
+pub fn dashboard_nodes(store: &Store) -> Vec<NodeId> {
+    let serves =
+        |node: &&Arc<Node>| node.spec.role == NodeRole::Manager && node.status.is_responsive();
+    store.nodes().filter(serves).map(|node| node.id).collect()
 }
 
 /// Only the nodes that serve routes get the hashes of passwords.
@@ -163,7 +175,12 @@ impl<'a> Changes<'a> {
         {
             match object {
                 Object::Cluster(_) => concerns_all = true,
-                Object::Node(node) => drop(nodes.insert(node.id)),
+                Object::Node(node) => {
+                    nodes.insert(node.id);
+                    services.extend(
+                        (node.spec.role == NodeRole::Manager).then_some(dashboard::SERVICE),
+                    );
+                }
                 Object::Task(task) => drop(services.insert(task.service_id)),
                 Object::Certificate(stored) => drop(hosts.insert(stored.host.as_str())),
                 Object::Service(service) => {
@@ -172,6 +189,11 @@ impl<'a> Changes<'a> {
                 }
                 _ => {}
             }
+        }
+
+        if concerns_all {
+            services.insert(dashboard::SERVICE);
+            hosts.extend([old, new].into_iter().filter_map(Store::dashboard_host));
         }
 
         // A guard changes the records of all services on its host.

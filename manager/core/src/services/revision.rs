@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
+use shoal_proto::note::{MANAGERS, Note};
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
@@ -256,7 +257,7 @@ pub(crate) fn roll_back(
     updated.update_status = Some(status);
     history::record(store, service, left, &mut updated, now);
     if matches!(rollback, Rollback::AfterFailure(_)) {
-        attribute_service(store, &mut updated, author::MANAGERS, now);
+        attribute_service(store, &mut updated, MANAGERS, &Note::default(), now);
     }
     Ok(finish(store, service, updated, now))
 }

@@ -24,7 +24,7 @@ use crate::store::Store;
 
 pub use network::{added_subnet, awaits_removal, network, network_removal};
 pub use service::{service, service_update, service_warnings};
-pub(crate) use web_ports::check_route_nodes;
+pub(crate) use web_ports::{check_dashboard, check_route_nodes};
 
 /// Largest spec in bytes, as in Swarm: it has to fit into a log entry.
 pub const LARGEST_SPEC: usize = 3 << 19;

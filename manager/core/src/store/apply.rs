@@ -173,6 +173,7 @@ impl Store {
 
                 let after = Arc::new(after);
                 let former_level = self.level();
+                self.index.routes.cluster_changed(&after.spec);
                 self.cluster = Some(Arc::clone(&after));
                 self.migrate(now, former_level);
                 self.record(before.map(event_of), Some(event_of(after)));

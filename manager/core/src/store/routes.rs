@@ -4,9 +4,11 @@ use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
 use shoal_proto::certificate::Certificate;
+use shoal_proto::dashboard;
 use shoal_proto::id::{CertificateId, ServiceId};
 use shoal_proto::object::Service;
 use shoal_proto::route::{Guard, Route, RoutingSpec, is_below};
+use shoal_proto::spec::ClusterSpec;
 
 use super::Store;
 
@@ -15,6 +17,24 @@ use super::Store;
 pub(super) struct RouteIndex {
     services: OrdSet<ServiceId>,
     hosts: OrdSet<(String, ServiceId)>,
+    dashboard: Option<Arc<Service>>,
+}
+
+/// Returns a service that stands for the dashboard wherever routes matter. The store does not have it as an object.
+pub(crate) fn dashboard_of(spec: &ClusterSpec) -> Option<Service> {
+    let route = Route {
+        host: spec.access.dashboard_host.clone()?,
+        port: dashboard::PORT,
+        allowed: spec.access.dashboard_allowed.clone(),
+        ..Route::default()
+    };
+    let mut service = Service {
+        id: dashboard::SERVICE,
+        ..Service::default()
+    };
+    "(dashboard)".clone_into(&mut service.spec.name);
+    service.spec.routes.push(route);
+    Some(service)
 }
 
 fn hosts_of(service: Option<&Service>) -> impl Iterator<Item = (String, ServiceId)> {
@@ -26,6 +46,14 @@ fn hosts_of(service: Option<&Service>) -> impl Iterator<Item = (String, ServiceI
 }
 
 impl RouteIndex {
+    pub(super) fn cluster_changed(&mut self, spec: &ClusterSpec) {
+        for entry in hosts_of(self.dashboard.as_deref()) {
+            self.hosts.remove(&entry);
+        }
+        self.dashboard = dashboard_of(spec).map(Arc::new);
+        self.hosts.extend(hosts_of(self.dashboard.as_deref()));
+    }
+
     pub(super) fn service_changed(&mut self, before: Option<&Service>, after: Option<&Service>) {
         for entry in hosts_of(before) {
             self.services.remove(&entry.1);
@@ -45,9 +73,25 @@ impl Store {
     }
 
     pub fn has_routes(&self) -> bool {
-        !self.index.routes.services.is_empty()
+        !self.index.routes.hosts.is_empty()
     }
 
+    /// See [`dashboard_of`].
+    pub const fn dashboard(&self) -> Option<&Arc<Service>> {
+        self.index.routes.dashboard.as_ref()
+    }
+
+    pub fn dashboard_host(&self) -> Option<&str> {
+        self.cluster()?.spec.access.dashboard_host.as_deref()
+    }
+
+    /// Returns a service, or the one that stands for the dashboard.
+    pub fn route_owner(&self, id: ServiceId) -> Option<&Arc<Service>> {
+        let dashboard = || self.dashboard().filter(|one| one.id == id);
+        self.service(id).or_else(dashboard)
+    }
+
+    /// Leaves out the dashboard.
     pub fn routed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         let ids = self.index.routes.services.iter();
         ids.filter_map(|id| self.service(*id))
@@ -68,7 +112,7 @@ impl Store {
         let end = |bits| (host.to_owned(), ServiceId::from_bits(bits));
         let entries = self.index.routes.hosts.range(end(0)..=end(u128::MAX));
         entries
-            .filter_map(|(_, id)| self.service(*id))
+            .filter_map(|(_, id)| self.route_owner(*id))
             .flat_map(|service| service.spec.routes.iter().map(move |one| (service, one)))
             .filter(move |(_, route)| route.hosts().any(|own| own == host))
     }

@@ -44,7 +44,10 @@ impl Store {
     pub(super) fn insert(&mut self, object: Object) {
         let (row, bits) = object.key().parts();
         match object {
-            Object::Cluster(cluster) => self.cluster = Some(cluster),
+            Object::Cluster(cluster) => {
+                self.index.routes.cluster_changed(&cluster.spec);
+                self.cluster = Some(cluster);
+            }
             Object::Task(task) => drop(self.tasks.insert(task.id, task)),
             _ => drop(self.tables[row].insert(bits, object)),
         }

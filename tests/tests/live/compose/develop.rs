@@ -150,11 +150,22 @@ fn a_project_is_built_published_and_entered() -> anyhow::Result<()> {
 
 #[test]
 fn watch_updates_a_service_and_logs_follows_it() -> anyhow::Result<()> {
-    let project = Project::new("compose-watch", WATCHED)?;
+    watch_and_follow("compose-watch", &[])
+}
+
+/// Systems without inotify always poll.
+#[test]
+fn watch_works_by_polling() -> anyhow::Result<()> {
+    watch_and_follow("compose-watch-poll", &[("SHOAL_WATCH_POLL", "1")])
+}
+
+fn watch_and_follow(lab: &str, variables: &[(&str, &str)]) -> anyhow::Result<()> {
+    let project = Project::new(lab, WATCHED)?;
     project.write("version", "one")?;
     project.write("src/old/a", "a")?;
     let awaits = |line: &str, expected: &str| until(60, line, || project.prints(line, expected));
-    let watch = Background(project.command("watch --quiet").spawn()?);
+    let mut watch = project.command("watch --quiet");
+    let watch = Background(watch.envs(variables.iter().copied()).spawn()?);
     awaits("exec web cat /app/old/a", "a")?;
 
     let path = project.folder.with_file_name("output");

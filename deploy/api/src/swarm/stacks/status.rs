@@ -99,6 +99,8 @@ pub(super) fn history(caller: &Caller, stack: &Stack) -> Vec<model::StackRevisio
             number: revision.number,
             created_at: revision.created_at.to_string(),
             author: hide::author(caller, Some(stack.name.as_str()), &revision.author),
+            claimed_author: hide::author(caller, Some(stack.name.as_str()), &revision.note.claim),
+            change_message: revision.note.message.clone(),
             state: state(revision.state),
             message: revision.message.clone(),
             rollback_to: revision.rollback_to,

@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::escape;
 use super::request::Payload;
 use crate::endpoint::{Endpoint, Stream};
 
@@ -62,11 +63,15 @@ impl Connections {
         headers: &[(&str, String)],
         payload: Payload,
     ) -> anyhow::Result<Response> {
+        let author = (method == http::Method::POST).then(|| escape(&self.endpoint.author()));
         let mut builder = http::Request::builder()
             .method(method)
             .uri(format!("{}{path_and_query}", self.endpoint.base_path()))
             .header("host", self.endpoint.host_header())
             .header("user-agent", "shoal");
+        if let Some(author) = author {
+            builder = builder.header("shoal-author", author);
+        }
         for (name, value) in headers {
             builder = builder.header(*name, value);
         }

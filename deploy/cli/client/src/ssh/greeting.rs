@@ -49,10 +49,13 @@ mod tests {
                 let all = format!("{greeting}{answer}");
                 let mut reads = all.as_bytes().chunks(size);
                 let mut seen = Greeting::default();
-                let mut found = reads.by_ref().find_map(|read| {
-                    seen.push(read);
-                    seen.take_answer()
-                }).unwrap();
+                let mut found = reads
+                    .by_ref()
+                    .find_map(|read| {
+                        seen.push(read);
+                        seen.take_answer()
+                    })
+                    .unwrap();
                 found.extend(reads.flatten());
                 assert_eq!(found, answer.as_bytes());
             }

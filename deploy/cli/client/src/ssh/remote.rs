@@ -7,20 +7,20 @@
 //!   machine has no `shoal`.
 //! - Commands share a login (`sharing.rs`), which runs without a terminal (`session.rs`).
 
+use std::io;
 use std::net::Ipv6Addr;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
-use std::io;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::process::Child;
 use tokio::task::JoinHandle;
-use bytes::Bytes;
 
 use super::greeting::Greeting;
 use super::{session, sharing};
@@ -90,6 +90,11 @@ impl Remote {
 
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// Returns the user, or the host if ssh's configuration names the user.
+    pub(crate) fn login(&self) -> &str {
+        self.user.as_deref().unwrap_or(&self.host)
     }
 
     /// Returns the options of `ssh` for the user and the port.

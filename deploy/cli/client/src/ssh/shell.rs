@@ -19,10 +19,10 @@ use tokio::io::{
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
-use super::login::Login;
-use crate::ssh::remote::quoted;
 use super::greeting::Greeting;
+use super::login::Login;
 use super::session;
+use crate::ssh::remote::quoted;
 
 /// A machine that falls silent ends its commands after half a minute. The forwardings and commands of the user's
 /// configuration are meant for interactive logins.

@@ -14,6 +14,7 @@ use shoal_render::output;
 use super::flags::SpecFlags;
 use super::references;
 use super::spec::{self, edit, parse_all};
+use crate::parse::message::MessageFlag;
 use crate::parse::{limit, mount, pair};
 
 /// Create a new service
@@ -30,6 +31,8 @@ pub(crate) struct CreateArgs {
     /// Service name
     #[arg(long)]
     name: Option<String>,
+    #[command(flatten)]
+    message: MessageFlag,
     /// Service mode ("replicated", "global", "replicated-job", "global-job")
     #[arg(
         long,
@@ -136,6 +139,7 @@ impl CreateArgs {
             .client
             .post("/services/create")
             .query("cluster-tags", 1)
+            .query_some("message", self.message.message.as_ref())
             .header(AUTH_HEADER, login)
             .body(serde_json::to_value(body)?)
             .decode()

@@ -13,7 +13,7 @@ pub(crate) async fn scale(
 ) -> anyhow::Result<Vec<String>> {
     let service = context.service(name).await?;
     let spec = scaled(&service.spec, name, replicas)?;
-    submit(context, &service, spec, false, None).await
+    submit(context, &service, spec, Default::default()).await
 }
 
 pub(crate) async fn set_image(
@@ -26,7 +26,7 @@ pub(crate) async fn set_image(
     spec.container_mut().image = with_tag(image);
     let unresolved = super::resolve_image(context, &mut spec).await;
 
-    let mut warnings = submit(context, &service, spec, false, None).await?;
+    let mut warnings = submit(context, &service, spec, Default::default()).await?;
     warnings.extend(unresolved);
     Ok(warnings)
 }

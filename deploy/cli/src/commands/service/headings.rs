@@ -38,8 +38,8 @@ mod tests {
         let program = crate::Grammar::default().command();
         let service = program.find_subcommand("service").unwrap();
         for (verb, own) in [
-            ("create", "name mode label"),
-            ("update", "image label-add label-rm"),
+            ("create", "name message mode label"),
+            ("update", "image message label-add label-rm"),
         ] {
             let flags = service.find_subcommand(verb).unwrap().get_arguments();
             let general =

@@ -1,9 +1,10 @@
 //! The `service history` command.
 
 use clap::Args;
-use shoal_api_types::{CanaryComparison, Revision};
+use shoal_api_types::{CanaryComparison, Revision, SpecChange};
 use shoal_client::context::Context;
-use shoal_render::human::{ellipsis, since};
+use shoal_proto::note::shown_author;
+use shoal_render::human::{ellipsis, given_name, since};
 use shoal_render::listing::{Listing, row};
 
 use super::steer::path;
@@ -18,15 +19,17 @@ const LISTING: Listing = Listing {
         ("FailedRequests", "FAILED REQUESTS"),
         ("Changes", "CHANGES"),
         ("Error", "ERROR"),
+        ("Author", "AUTHOR"),
+        ("Message", "MESSAGE"),
     ],
-    table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.Changes}}\t{{.Error}}",
+    table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.Changes}}\t{{.Error}}\t{{.Author}}\t{{.Message}}",
     quiet: "{{.Revision}}",
 };
 
 /// The listing for a service whose requests have decided about canaries.
 const WITH_REQUESTS: Listing = Listing {
     table: "{{.Revision}}\t{{.CreatedSince}}\t{{.Image}}\t{{.Outcome}}\t{{.FailedRequests}}\t\
-        {{.Changes}}\t{{.Error}}",
+        {{.Changes}}\t{{.Error}}\t{{.Author}}\t{{.Message}}",
     ..LISTING
 };
 
@@ -68,7 +71,7 @@ impl HistoryArgs {
         let mut rows = Vec::new();
         for revision in revisions {
             let changes = revision.changes.iter().flatten();
-            let changed = Vec::from_iter(changes.map(ToString::to_string)).join(", ");
+            let changed = Vec::from_iter(changes.map(|change| self.describe(change))).join(", ");
             rows.push(row([
                 ("Revision", revision.number.to_string()),
                 (
@@ -78,7 +81,7 @@ impl HistoryArgs {
                 ("CreatedAt", revision.created_at),
                 (
                     "Image",
-                    self.shorten(revision.spec.task_template.image(), 60),
+                    self.shorten(self.image(revision.spec.task_template.image()), 60),
                 ),
                 ("Outcome", revision.outcome),
                 (
@@ -87,9 +90,30 @@ impl HistoryArgs {
                 ),
                 ("Changes", self.shorten(&changed, 80)),
                 ("Error", self.shorten(&revision.message, 30)),
+                (
+                    "Author",
+                    shown_author(&revision.author, &revision.claimed_author),
+                ),
+                ("Message", self.shorten(&revision.change_message, 60)),
             ]));
         }
         listing.print(self.format.as_deref(), self.quiet, rows)
+    }
+
+    /// Scripts that name a format get the whole name of a sent image.
+    fn image<'a>(&self, name: &'a str) -> &'a str {
+        match self.no_trunc || self.format.is_some() {
+            true => name,
+            false => given_name(name),
+        }
+    }
+
+    fn describe(&self, change: &SpecChange) -> String {
+        match [&change.old, &change.new].map(|name| self.image(name)) {
+            _ if change.field != "Image" => change.to_string(),
+            [old, new] if old == new => "Image: another build".to_owned(),
+            [old, new] => format!("Image: {old} -> {new}"),
+        }
     }
 
     /// Cuts each digest in a text to its first digits, and then the text to `width`.

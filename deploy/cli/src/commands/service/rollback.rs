@@ -5,7 +5,8 @@ use shoal_client::context::Context;
 use shoal_render::output;
 
 use super::steer::path;
-use super::update::send;
+use super::update::{UpdateOptions, send};
+use crate::parse::message::MessageFlag;
 
 /// Revert changes to a service's configuration
 #[derive(Debug, Clone, Args)]
@@ -22,6 +23,8 @@ pub(crate) struct RollbackArgs {
     /// Revision to restore: a number from `service history`, or last-good
     #[arg(long, value_name = "REVISION")]
     to: Option<String>,
+    #[command(flatten)]
+    message: MessageFlag,
     /// Service name or ID
     service: String,
 }
@@ -31,9 +34,18 @@ impl RollbackArgs {
         let service = context.service(&self.service).await?;
         if let Some(revision) = &self.to {
             let request = context.client.post(path(&service.id, "rollback"));
-            request.query("to", revision).done().await?;
+            request
+                .query("to", revision)
+                .query_some("message", self.message.message)
+                .done()
+                .await?;
         } else {
-            send(context, &service, service.spec.clone(), true, None).await?;
+            let options = UpdateOptions {
+                rollback: true,
+                login: None,
+                message: self.message.message,
+            };
+            send(context, &service, service.spec.clone(), options).await?;
         }
         output::line(&self.service)?;
         if self.detach {

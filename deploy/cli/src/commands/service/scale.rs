@@ -62,7 +62,7 @@ async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<O
     let is_paused = service.update_state().ends_with("paused");
     // An unchanged spec would take up a failed update.
     if body.mode != service.spec.mode || !is_paused {
-        send(context, &service, body, false, None).await?;
+        send(context, &service, body, Default::default()).await?;
     }
     // The new replicas of a paused update get the old spec, so the service cannot converge.
     if let Some(status) = service.update_status.as_ref().filter(|_| is_paused) {

@@ -19,6 +19,7 @@ use super::flags::SpecFlags;
 use super::spec::{self, edit, parse_all};
 use super::{references, routes};
 use crate::commands::backup::accept::confirm_end;
+use crate::parse::message::MessageFlag;
 use crate::parse::{limit, mount, pair, words};
 
 /// Update a service
@@ -40,6 +41,8 @@ pub(crate) struct UpdateArgs {
     /// Roll back to the previous specification
     #[arg(long)]
     rollback: bool,
+    #[command(flatten)]
+    message: MessageFlag,
     /// Add or update an environment variable
     #[arg(long, value_name = "KEY=VALUE")]
     env_add: Vec<String>,
@@ -187,7 +190,17 @@ impl UpdateArgs {
         }
 
         let login = super::registry_auth(context, &self.spec, &body).await;
-        send(context, &service, body, self.rollback, login).await?;
+        send(
+            context,
+            &service,
+            body,
+            UpdateOptions {
+                rollback: self.rollback,
+                login,
+                message: self.message.message.clone(),
+            },
+        )
+        .await?;
         confirm_end(context, &service.id, self.spec.settings.ended()).await?;
         output::line(&self.service)?;
         if self.spec.detach {
@@ -466,16 +479,23 @@ fn published_port(port: &PortConfig) -> String {
     }
 }
 
+/// The parts of an update beside the spec.
+#[derive(Default)]
+pub(super) struct UpdateOptions {
+    pub(super) rollback: bool,
+    pub(super) login: Option<String>,
+    pub(super) message: Option<String>,
+}
+
 /// Updates a service with a new spec and prints the daemon's warnings. Members of the old spec that
 /// this program does not know are sent back unchanged.
 pub(super) async fn send(
     context: &Context,
     service: &Document<Service>,
     spec: ServiceSpec,
-    rollback: bool,
-    login: Option<String>,
+    options: UpdateOptions,
 ) -> anyhow::Result<()> {
-    output::warnings(&submit(context, service, spec, rollback, login).await?);
+    output::warnings(&submit(context, service, spec, options).await?);
     Ok(())
 }
 
@@ -484,8 +504,7 @@ pub(super) async fn submit(
     context: &Context,
     service: &Document<Service>,
     spec: ServiceSpec,
-    rollback: bool,
-    login: Option<String>,
+    options: UpdateOptions,
 ) -> anyhow::Result<Vec<String>> {
     let changed = Service {
         spec,
@@ -499,7 +518,8 @@ pub(super) async fn submit(
     let request = request
         .query("version", service.meta.version.index)
         .query("cluster-tags", 1)
-        .query_some("rollback", rollback.then_some("previous"));
-    let request = request.header(AUTH_HEADER, login).body(body);
+        .query_some("message", options.message)
+        .query_some("rollback", options.rollback.then_some("previous"));
+    let request = request.header(AUTH_HEADER, options.login).body(body);
     Ok(request.decode::<Accepted>().await?.warnings)
 }

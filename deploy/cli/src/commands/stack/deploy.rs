@@ -18,18 +18,25 @@ use super::files::FileFlags;
 use super::progress::WaitFlags;
 use super::send::{self, BuilderFlag};
 use crate::commands::project::{self, Disk};
+use crate::parse::message::{self, MessageFlag};
 
 /// Deploy a new stack or update an existing stack
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
+#[command(
+    after_help = "Without --message, the history names the commit of the project's Git folder.
+
+Example:
   shoal stack deploy shop
-  shoal stack deploy -c compose.yaml -c production.yaml --prune shop")]
+  shoal stack deploy -c compose.yaml -c production.yaml --prune shop"
+)]
 pub(super) struct DeployArgs {
     #[command(flatten)]
     request: RequestFlags,
     /// Do not build the images of services with the key "build"
     #[arg(long)]
     no_build: bool,
+    #[command(flatten)]
+    message: MessageFlag,
     #[command(flatten)]
     builder: BuilderFlag,
     #[command(flatten)]
@@ -39,6 +46,10 @@ pub(super) struct DeployArgs {
 impl DeployArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let (project, mut request) = self.request.prepare(context).await?;
+        let message = match self.message.message {
+            None => message::of_commit(&project.directory).await,
+            given => given,
+        };
         let quiet = self.wait.quiet;
         if !self.no_build {
             let building = self.builder.build(context, &project, &mut request, quiet);
@@ -53,7 +64,11 @@ impl DeployArgs {
 
         let call = context.client.post(super::path(&project.name) + "/deploy");
         self.wait
-            .submit(context, &project.name, call.body(json!(request)))
+            .submit(
+                context,
+                &project.name,
+                call.query_some("message", message).body(json!(request)),
+            )
             .await
     }
 }

@@ -4,10 +4,12 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::StackRevision;
 use shoal_client::context::Context;
+use shoal_proto::note::shown_author;
 use shoal_render::human::{ellipsis, since};
 use shoal_render::listing::{Listing, Row, row};
 
 use super::progress::WaitFlags;
+use crate::parse::message::MessageFlag;
 
 const LISTING: Listing = Listing {
     headers: &[
@@ -17,8 +19,10 @@ const LISTING: Listing = Listing {
         ("State", "STATE"),
         ("Changes", "CHANGES"),
         ("Error", "ERROR"),
+        ("Author", "AUTHOR"),
+        ("Message", "MESSAGE"),
     ],
-    table: "{{.Revision}}\t{{.CreatedSince}}\t{{.State}}\t{{.Changes}}\t{{.Error}}",
+    table: "{{.Revision}}\t{{.CreatedSince}}\t{{.State}}\t{{.Changes}}\t{{.Error}}\t{{.Author}}\t{{.Message}}",
     quiet: "{{.Revision}}",
 };
 
@@ -61,6 +65,11 @@ impl HistoryArgs {
             ("State", revision.state.as_str().to_owned()),
             ("Changes", ellipsis(&changes.join(", "), width)),
             ("Error", ellipsis(&revision.message, width)),
+            (
+                "Author",
+                shown_author(&revision.author, &revision.claimed_author),
+            ),
+            ("Message", ellipsis(&revision.change_message, width)),
         ])
     }
 }
@@ -75,6 +84,8 @@ pub(super) struct RollbackArgs {
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     #[command(flatten)]
+    message: MessageFlag,
+    #[command(flatten)]
     wait: WaitFlags,
     /// Name of the stack
     stack: String,
@@ -83,6 +94,7 @@ pub(super) struct RollbackArgs {
 impl RollbackArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let call = context.client.post(super::path(&self.stack) + "/rollback");
+        let call = call.query_some("message", self.message.message);
         self.wait
             .submit(context, &self.stack, call.query_some("to", self.to))
             .await

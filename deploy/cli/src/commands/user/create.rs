@@ -41,6 +41,9 @@ pub(super) struct CreateArgs {
     /// File for the context, or - for standard output (default NAME.dockercontext)
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Write no context, for a user who only reads the dashboard
+    #[arg(long, conflicts_with = "output")]
+    dashboard_only: bool,
     /// Name of the user
     name: String,
 }
@@ -50,7 +53,11 @@ impl CreateArgs {
         let name = self.name;
         let default_path = PathBuf::from(format!("{name}.dockercontext"));
         let path = self.output.unwrap_or(default_path);
-        let file = open(&path)?;
+        let file = if self.dashboard_only {
+            None
+        } else {
+            open(&path)?
+        };
         let is_file = file.is_some();
 
         let (key, certificate_request) = shoal_kit::identity::generate_request()?;
@@ -59,11 +66,18 @@ impl CreateArgs {
             role: self.role,
             stacks: self.stack.into_iter().collect(),
             route_hosts: self.route_host.into_iter().collect(),
+            dashboard_only: self.dashboard_only,
             ttl: self.ttl,
             certificate_request,
         };
         let request = context.client.post(super::ROUTE).body(json!(request));
         let created: CreatedUser = request.decode().await?;
+        if self.dashboard_only {
+            let role = created.user.role;
+            return output::line(format!(
+                "Created {role} {name}. 'shoal user link {name}' prints a link to the dashboard."
+            ));
+        }
 
         // Nobody can connect as a user whose key is lost, but the user would still hold the name.
         if let Err(error) = write(file, &created, &key) {

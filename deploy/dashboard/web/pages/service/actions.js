@@ -3,9 +3,9 @@
 /** @import { Revision, Service } from "../../api/types" */
 import { edit, post } from "../../api/client.js";
 import { useResource } from "../../api/resource.js";
-import { counted, withoutDigest } from "../../model/format.js";
+import { counted, imageName } from "../../model/format.js";
 import { isJob } from "../../model/health.js";
-import { button, loaded, notice } from "../../parts/basics.js";
+import { action, loaded, notice } from "../../parts/basics.js";
 import { ask, choice, field } from "../../parts/dialog.js";
 import { h } from "../../parts/html.js";
 
@@ -19,13 +19,13 @@ const STEERING = {
 export function serviceActions(service) {
   const verb = steering(service);
   return [
-    service.Mode === "replicated" && button("Scale", () => scale(service)),
-    button("Change image", () => changeImage(service)),
+    service.Mode === "replicated" && action("Scale", () => scale(service)),
+    action("Change image", () => changeImage(service)),
     isJob(service)
-      ? button("Run now", () => runNow(service), "primary")
-      : button("Restart", () => restart(service)),
-    !isJob(service) && button("Roll back", () => rollBack(service)),
-    verb && button(verb, () => steer(service, verb), "primary"),
+      ? action("Run now", () => runNow(service), "primary")
+      : action("Restart", () => restart(service)),
+    !isJob(service) && action("Roll back", () => rollBack(service)),
+    verb && action(verb, () => steer(service, verb), "primary"),
   ];
 }
 
@@ -91,7 +91,7 @@ function changeImage({ ID, Name, Image }) {
   ask({
     title: `Change the image of ${Name}`,
     text: "The tasks are replaced as the service's update settings say.",
-    fields: field("Image", { defaultValue: withoutDigest(Image), pattern: "\\s*\\S+\\s*" }),
+    fields: field("Image", { defaultValue: imageName(Image), pattern: "\\s*\\S+\\s*" }),
     verb: "Update",
     done: `Updating ${Name}`,
     run: (value) => edit({ SetImage: { Service: ID, Image: value("Image") } }),
@@ -131,7 +131,7 @@ function revisionChoice(revisions) {
     "Revision",
     revisions.map(({ Number: number, Spec, Outcome }) => [
       String(number),
-      `${number} · ${withoutDigest(Spec.TaskTemplate.ContainerSpec.Image)} · ${Outcome}`,
+      `${number} · ${imageName(Spec.TaskTemplate.ContainerSpec.Image)} · ${Outcome}`,
     ]),
   );
 }

@@ -2,7 +2,7 @@
 import { useResource } from "../../api/resource.js";
 import { outcome } from "../../model/health.js";
 import { authorName, difference } from "../../model/settings.js";
-import { ago, annotated, badge, button, image, loaded, muted } from "../../parts/basics.js";
+import { ago, annotated, badge, action, image, loaded, muted } from "../../parts/basics.js";
 import { html } from "../../parts/html.js";
 import { table } from "../../parts/table.js";
 import { rollBack } from "./actions.js";
@@ -18,13 +18,16 @@ export function History({ service }) {
       columns: {
         Revision: (revision) => `#${revision.Number}`,
         Outcome: (revision) => annotated(badge(outcome(revision.Outcome)), revision.Message),
-        Changes: changes,
-        Author: (revision) => authorName(revision.Author),
+        Changes: (revision) => [
+          revision.ChangeMessage && html`<p>${revision.ChangeMessage}</p>`,
+          changes(revision),
+        ],
+        Author: (revision) => authorName(revision),
         Created: (revision) => ago(revision.CreatedAt),
         Action: (revision) =>
           revision === all.at(-1)
             ? muted("Current")
-            : button("Restore", () => rollBack(service, revision), "small"),
+            : action("Restore", () => rollBack(service, revision), "small"),
       },
     }),
   );

@@ -1,7 +1,7 @@
 // The picture of a rollout: each task in the order of the slots, coloured by its phase.
 
 /** @import { Phase, Service, Task, Tasks } from "../../api/types" */
-import { capitalized, compareTasks, count, taskName, withoutDigest } from "../../model/format.js";
+import { capitalized, compareTasks, count, taskName, imageName } from "../../model/format.js";
 import { isJob } from "../../model/health.js";
 import { card, muted, sentence } from "../../parts/basics.js";
 import { html } from "../../parts/html.js";
@@ -65,7 +65,7 @@ function progress({ Update }) {
 function tile(task) {
   return html`<div key=${task.ID} class="tile ${task.Phase}" title=${task.Error || task.Image}>
     <strong>${task.Slot > 0 ? [`#${task.Slot} `, muted(task.Node)] : task.Node}</strong>
-    <small>${withoutDigest(task.Image).split("/").at(-1)}</small>
+    <small>${imageName(task.Image).split("/").at(-1)}</small>
     <small class="key">${capitalized(phaseName(task.Phase))}</small>
   </div>`;
 }

@@ -45,7 +45,7 @@ const REQUEST_METRICS = [
     title: "Requests",
     series: [
       { value: (point) => point.Requests?.PerSecond, label: "all" },
-      { value: (point) => point.Requests?.ErrorsPerSecond, label: "errors" },
+      { value: (point) => point.Requests?.ErrorsPerSecond, label: "errors", tone: "bad" },
     ],
     format: perSecond,
     smallestTop: 1,

@@ -4,7 +4,7 @@
 import { runBackup } from "../../api/backup.js";
 import { post } from "../../api/client.js";
 import { compareNames } from "../../model/format.js";
-import { button, notice } from "../../parts/basics.js";
+import { action, notice } from "../../parts/basics.js";
 import { ask, choice } from "../../parts/dialog.js";
 import { h, html } from "../../parts/html.js";
 import { Shared } from "../../shared.js";
@@ -14,9 +14,9 @@ import { progress } from "../volumes.js";
 export function volumeActions(volume, nodes) {
   return [
     volume.Move
-      ? button("Cancel the move", () => cancelMove(volume))
-      : button("Move", () => move(volume, nodes)),
-    volume.Services.length > 0 && button("Back up now", () => backUp(volume)),
+      ? action("Cancel the move", () => cancelMove(volume))
+      : action("Move", () => move(volume, nodes)),
+    volume.Services.length > 0 && action("Back up now", () => backUp(volume)),
   ];
 }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use shoal_agent::assignments::NetworkView;
 use shoal_proto::assignment::{EndpointOwner, EndpointRecord};
 use shoal_proto::cluster_network::ClusterNetwork;
-use shoal_proto::id::NodeId;
+use shoal_proto::dashboard;
+use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::route::{HOP_PORT, ProxyRecord};
 use shoal_proxy::{Backend, Place, Service, Table};
 
@@ -21,11 +22,18 @@ fn endpoints(view: &NetworkView) -> impl Iterator<Item = &Arc<EndpointRecord>> {
         .flat_map(|mesh| mesh.endpoints.values())
 }
 
-/// Returns whether a node has a routed task, even one that is stopping.
+fn dashboard_nodes(view: &NetworkView) -> &[NodeId] {
+    let record = view.routes.get(&dashboard::SERVICE);
+    record.map_or(&[], |record| &record.managers)
+}
+
+/// Returns whether a node has the dashboard or a routed task, even one that is stopping.
 pub(super) fn has_tasks_on(view: &NetworkView, node: NodeId) -> bool {
     let own = endpoints(view).filter(|endpoint| endpoint.node == node);
-    own.filter_map(|endpoint| endpoint.service)
-        .any(|service| view.routes.contains_key(&service))
+    dashboard_nodes(view).contains(&node)
+        || own
+            .filter_map(|endpoint| endpoint.service)
+            .any(|service| view.routes.contains_key(&service))
 }
 
 /// `reach` returns the address by which the host knows an address of the mesh.
@@ -36,13 +44,14 @@ pub(super) fn build(
     silent: &BTreeSet<EndpointOwner>,
     reach: impl Fn(Ipv4Addr) -> IpAddr,
 ) -> Table {
+    let hop = |node| {
+        let peer = mesh(view)?.endpoints.get(&EndpointOwner::Node(node))?;
+        Some(Place::Hop((reach(peer.addr), HOP_PORT).into()))
+    };
     let place = |task: &EndpointRecord| match task.node {
         node if node == own => Some(Place::Local(reach(task.addr))),
         _ if settings.is_direct => Some(Place::Direct(reach(task.addr))),
-        node => {
-            let peer = mesh(view)?.endpoints.get(&EndpointOwner::Node(node))?;
-            Some(Place::Hop((reach(peer.addr), HOP_PORT).into()))
-        }
+        node => hop(node),
     };
     let backend = |endpoint: &EndpointRecord| {
         let EndpointOwner::Task(id) = endpoint.owner else {
@@ -68,6 +77,22 @@ pub(super) fn build(
     for (service, backend) in serving.filter_map(|endpoint| backend(endpoint)) {
         tasks.entry(service).or_default().push(backend);
     }
+
+    let managers = dashboard_nodes(view).iter().filter_map(|node| {
+        Some(Backend {
+            id: TaskId::from_bits(node.bits()),
+            ports: vec![dashboard::PORT],
+            place: match *node == own {
+                true => Place::Local(Ipv4Addr::LOCALHOST.into()),
+                false => hop(*node)?,
+            },
+            is_silent: false,
+        })
+    });
+    tasks
+        .entry(dashboard::SERVICE)
+        .or_default()
+        .extend(managers);
 
     let services = view.routes.values().map(|record| Service {
         id: record.service,

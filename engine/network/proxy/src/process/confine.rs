@@ -67,7 +67,8 @@ fn face_oom_killer() -> io::Result<()> {
     }
 }
 
-pub(super) fn drop_privileges() -> io::Result<()> {
+/// Makes this process one of the user `nobody`, without capabilities. It must have only one thread.
+pub fn drop_privileges() -> io::Result<()> {
     face_oom_killer()?;
     if Uid::effective().is_root() || Uid::current().is_root() {
         let user = Uid::from_raw(NOBODY);

@@ -75,6 +75,9 @@ impl Host<'_> {
         if self.node.has_disk_pressure() {
             self.add(Kind::Disk, describe_pressure(ailments));
         }
+        for error in ailments.access_errors.values() {
+            self.add(Kind::AccessClosed, error);
+        }
         if ailments.lacks_memory {
             let detail = "the kernel has killed a process within the last hour, because the node had no memory \
                           left: set reservations and limits, or add memory";

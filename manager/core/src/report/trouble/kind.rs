@@ -137,6 +137,8 @@ kinds! {
     PortTaken = Warn, NodeFault, health: Health::Impaired, node: "port", why: Why::Port, doctor: NODE_FAULT;
     /// A node cannot serve routes.
     RoutesUnserved = Warn, NodeFault, health: Health::Impaired, node: "routes", doctor: NODE_FAULT;
+    /// A manager cannot open the port for users, or cannot serve the dashboard.
+    AccessClosed = Warn, NodeFault, health: Health::Impaired, node: "access", doctor: NODE_FAULT;
     /// A node is too old for a routing mesh with several subnets.
     MeshUnserved = Warn, NodeFault, health: Health::Impaired, node: "mesh", doctor: NODE_FAULT;
     /// A node is too old for the encrypted routing mesh, or reports the key of another node.

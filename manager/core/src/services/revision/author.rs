@@ -2,19 +2,17 @@
 //!
 //! ## Design notes
 //! Many requests can make a revision, and none of them depends on its sender. So the leader plans a request first, and
-//! then adds the author to its changes. The services of a stack get the author of their deployment.
+//! then adds the author and the note to its changes. The services of a stack get the author of their deployment.
 
 use std::sync::Arc;
 
+use shoal_proto::note::{MANAGERS, Note};
 use shoal_proto::object::{Cluster, Service, UserRole};
 use shoal_proto::rollout::Revision;
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;
 use crate::store::change::{Change, Object};
-
-/// The author of an automatic rollback. The audit has the same name for the managers.
-pub(super) const MANAGERS: &str = "node:manager";
 
 /// Returns whether an admin has sent a request. Only the names of users have no colon, and all other callers have the
 /// rights of an admin. The managers choose nothing: a deployer can bring about their rollbacks.
@@ -25,7 +23,7 @@ pub fn is_admin(cluster: &Cluster, author: &str) -> bool {
 }
 
 /// Names the author in the revisions that the changes of a request make. An empty name changes nothing.
-pub fn attribute(store: &Store, changes: &mut [Change], author: &str, now: Timestamp) {
+pub fn attribute(store: &Store, changes: &mut [Change], author: &str, note: &Note, now: Timestamp) {
     if author.is_empty() {
         return;
     }
@@ -36,9 +34,17 @@ pub fn attribute(store: &Store, changes: &mut [Change], author: &str, now: Times
         };
         match object {
             Object::Service(service) => {
-                attribute_service(store, Arc::make_mut(service), author, now);
+                attribute_service(store, Arc::make_mut(service), author, note, now);
             }
-            Object::Stack(stack) => author.clone_into(&mut Arc::make_mut(stack).revision.author),
+            Object::Stack(stack) => {
+                let revision = &mut Arc::make_mut(stack).revision;
+                author.clone_into(&mut revision.author);
+                revision.note.claim.clone_from(&note.claim);
+                // An unchanged stack is deployed again under its revision, whose message still holds.
+                if !note.message.is_empty() {
+                    revision.note.message.clone_from(&note.message);
+                }
+            }
             _ => {}
         }
     }
@@ -49,6 +55,7 @@ pub(crate) fn attribute_service(
     store: &Store,
     service: &mut Service,
     author: &str,
+    note: &Note,
     now: Timestamp,
 ) {
     let stored = store.service(service.id).map(|old| revision_number(old));
@@ -62,6 +69,7 @@ pub(crate) fn attribute_service(
         ..Revision::default()
     });
     author.clone_into(&mut revision.author);
+    revision.note.clone_from(note);
 }
 
 /// A service without a record still has its first spec.
@@ -86,7 +94,8 @@ mod tests {
             ..Context::default()
         };
         let mut planned = plan_request(&world.store, request, context, &mut world.ids).unwrap();
-        attribute(&world.store, &mut planned.changes, author, world.now);
+        let note = Note::new(&format!("by {author}"), "").unwrap();
+        attribute(&world.store, &mut planned.changes, author, &note, world.now);
         crate::store::newer::restrict(&world.store, &mut planned.changes);
         world.apply(&planned.changes);
         for _ in 0..4 {
@@ -174,5 +183,22 @@ mod tests {
         let of_stack = Vec::from_iter(revisions.map(|one| one.author.as_str()));
         assert_eq!(of_stack, ["ann", "bo"]);
         assert_eq!(authors(&world, "shop_web"), of_stack);
+    }
+
+    #[test]
+    fn a_note_makes_no_revision_and_outlives_a_rollback() {
+        let mut world = World::new(1);
+        create(&mut world, "ann");
+        update(&mut world, "bo", |_| ());
+        let last = |world: &World| {
+            let service = world.store.services().next().unwrap();
+            let revision = service.last_change(world.now).unwrap();
+            (revision.number, revision.note.message.clone())
+        };
+        assert_eq!(last(&world), (1, "by ann".to_owned()));
+
+        update(&mut world, "bo", |spec| image(spec, "web:2"));
+        update(&mut world, MANAGERS, |spec| image(spec, "web:1"));
+        assert_eq!(last(&world), (2, "by bo".to_owned()));
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::codec;
 use shoal_proto::job::RunState;
+use shoal_proto::note::Note;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::rollout::{Comparison, FormerSpec, Outcome, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
@@ -186,6 +187,7 @@ pub(super) fn record(
         number: left.number + 1,
         created_at: now,
         author: String::new(),
+        note: Note::default(),
         comparison: None,
         ..inherited
     });

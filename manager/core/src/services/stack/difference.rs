@@ -175,7 +175,13 @@ fn create(
         image_since: stack.revision.images_since.min(now),
         ..revision::first(store, ServiceId::generate(ids), spec.clone(), now)
     };
-    revision::attribute_service(store, &mut created, &stack.revision.author, now);
+    revision::attribute_service(
+        store,
+        &mut created,
+        &stack.revision.author,
+        &stack.revision.note,
+        now,
+    );
 
     let service = Arc::new(created);
     Ok(Difference {
@@ -208,7 +214,13 @@ fn update(
 
     validate::service_update(present, &spec, store)?;
     let mut updated = with_spec(store, stack, present, spec, now)?;
-    revision::attribute_service(store, &mut updated, &stack.revision.author, now);
+    revision::attribute_service(
+        store,
+        &mut updated,
+        &stack.revision.author,
+        &stack.revision.note,
+        now,
+    );
     if updated.spec.task.container.image != present.spec.task.container.image {
         updated.image_since = stack.revision.images_since.min(now);
     }

@@ -44,6 +44,15 @@ pub(super) fn check(
     for (index, route) in spec.routes.iter().enumerate() {
         check_secrets(spec, route)?;
         check_passwords(spec, route, store)?;
+        // A task on that origin could read all that a session sees.
+        if let Some(host) = route
+            .hosts()
+            .find(|host| store.dashboard_host() == Some(host))
+        {
+            return Err(Failure::conflict(format!(
+                "the host {host} belongs to the dashboard"
+            )));
+        }
         if route.redirected.contains(&route.host) {
             return Err(Failure::invalid(format!("{route} redirects to itself")));
         }

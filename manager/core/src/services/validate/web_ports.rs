@@ -5,11 +5,11 @@
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 
 use crate::network::routes::WEB_PORTS;
 use crate::store::constraint::all_match;
-use crate::store::{Store, host_ports, ingress_ports};
+use crate::store::{Store, dashboard_of, host_ports, ingress_ports};
 
 /// `own` is `None` for a new service.
 pub(super) fn check_service(
@@ -19,7 +19,10 @@ pub(super) fn check_service(
 ) -> Result<(), Failure> {
     let is_other = |one: &Service| !one.pending_delete && own.is_none_or(|own| own.id != one.id);
     let route_nodes = &store.routing().nodes;
-    let others = store.routed_services().filter(|one| is_other(one));
+    let others = store
+        .routed_services()
+        .chain(store.dashboard())
+        .filter(|one| is_other(one));
     let mut specs = others.map(|one| &one.spec).chain([spec]);
     let Some(routed) = specs.find(|one| !one.routes.is_empty()) else {
         return Ok(());
@@ -38,13 +41,36 @@ pub(super) fn check_service(
 
 /// Fails if other constraints for the serving nodes would select a node of another proxy.
 pub(crate) fn check_route_nodes(route_nodes: &[String], store: &Store) -> Result<(), Failure> {
-    let routed = store.routed_services().next();
+    let routed = store.routed_services().chain(store.dashboard()).next();
     let Some(routed) = routed.filter(|_| route_nodes != store.routing().nodes) else {
         return Ok(());
     };
 
     let mut services = store.services().filter(|one| !one.pending_delete);
     services.try_for_each(|one| check_pair(&routed.spec, route_nodes, &one.spec, store))
+}
+
+/// Fails if a new host of the dashboard has a route, or if its ports are not free.
+pub(crate) fn check_dashboard(spec: &ClusterSpec, store: &Store) -> Result<(), Failure> {
+    let host = spec.access.dashboard_host.as_deref();
+    let is_new = host != store.dashboard_host();
+    let Some((host, dashboard)) = host.zip(dashboard_of(spec)).filter(|_| is_new) else {
+        return Ok(());
+    };
+
+    if let Some((service, _)) = store.routes_of_host(host).next() {
+        return Err(Failure::conflict(format!(
+            "the dashboard needs a host of its own, but service {} has a route for {host}",
+            service.spec.name
+        )));
+    }
+    if store.ingress_network().is_none_or(|one| one.pending_delete) {
+        return Err(Failure::conflict(
+            "the dashboard needs the ingress network, but none is present",
+        ));
+    }
+    let mut services = store.services().filter(|one| !one.pending_delete);
+    services.try_for_each(|one| check_pair(&dashboard.spec, &spec.routing.nodes, &one.spec, store))
 }
 
 fn has_same_ports_and_nodes(old: &ServiceSpec, new: &ServiceSpec) -> bool {

@@ -21,6 +21,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
 use shoal_proto::job::{JobFailure, JobStatus, Run};
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
+use shoal_proto::note::Note;
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
     NodeDescription, OtherCopy, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
@@ -68,6 +69,10 @@ fn cluster() -> Object {
     cluster.user_ca = Some(UserCa::default());
     cluster.users = vec![User::default()];
     cluster.users[0].spec.hosts.insert("a.test".into());
+    cluster.users[0].sessions = vec![Default::default()];
+    cluster.spec.access.users_port = Some(2376);
+    cluster.spec.access.dashboard_host = Some("shoal.test".into());
+    cluster.spec.access.dashboard_allowed = vec!["10.3.0.0/16".parse().unwrap()];
     cluster.route_keys.account = Some(Account::default());
     cluster.spec.routing = RoutingSpec {
         nodes: vec!["node.role==worker".into()],
@@ -107,6 +112,7 @@ fn node() -> Object {
             lacks_processes: true,
             lacks_inodes: true,
             disk_users: vec![("images".into(), 1)],
+            access_errors: [("shoal.users-port".into(), "it is taken".into())].into(),
         })),
         metrics_addr: Some(([0, 0, 0, 0], 9323).into()),
         level: 2,
@@ -169,6 +175,7 @@ fn service() -> Object {
     service.spec.rebalances = true;
     service.revision = Some(Revision {
         author: "ann".into(),
+        note: Note::new("fix", "ann@desk").unwrap(),
         comparison: Some(Default::default()),
         has_failed_requests: true,
         ..Revision::default()
@@ -278,6 +285,7 @@ fn stack() -> Object {
         .services
         .insert("web".into(), service);
     stack.revision.author = "ann".into();
+    stack.revision.note = Note::new("fix", "ann@desk").unwrap();
     stack.steps.insert("web".into(), Step::default());
     stack.into()
 }

@@ -9,11 +9,12 @@ use shoal_proto::extension::Extended;
 use shoal_proto::image::DigestSource;
 use shoal_proto::job::JobStatus;
 use shoal_proto::level::Feature;
+use shoal_proto::note::Note;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
     Volume,
 };
-use shoal_proto::rollout::{Drain, Rebalance};
+use shoal_proto::rollout::{Drain, Rebalance, Revision};
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::stack::Stack;
 use shoal_proto::time::Timestamp;
@@ -100,6 +101,9 @@ impl Restrict for Cluster {
         }
         if !Feature::RouteOptions.is_in(level) {
             self.route_guards.clear();
+        }
+        if !Feature::Teams.is_in(level) {
+            self.users.iter_mut().for_each(|user| user.sessions.clear());
         }
         if !Feature::PasswordChanges.is_in(level) {
             for target in self.backup_targets.values_mut() {
@@ -209,40 +213,20 @@ impl Restrict for Service {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         for former in &mut self.history {
-            Arc::make_mut(former).spec.restrict(level);
+            let former = Arc::make_mut(former);
+            former.spec.restrict(level);
+            former.revision.restrict(level);
         }
+        self.revision.restrict(level);
         if let Some(proven) = &mut self.proven {
             Arc::make_mut(proven).spec.restrict(level);
         }
         self.update_status.restrict(level);
         if !Feature::Routes.is_in(level) {
             self.autoscaled = None;
-            let former = self
-                .history
-                .iter_mut()
-                .map(|one| &mut Arc::make_mut(one).revision);
-            for revision in former.chain(&mut self.revision) {
-                revision.comparison = None;
-            }
-        }
-        if !Feature::Problems.is_in(level) {
-            let former = self
-                .history
-                .iter_mut()
-                .map(|one| &mut Arc::make_mut(one).revision);
-            for revision in former.chain(&mut self.revision) {
-                revision.author.clear();
-            }
         }
         if !Feature::SiteFailures.is_in(level) {
             self.site_failure = None;
-            let former = self
-                .history
-                .iter_mut()
-                .map(|one| &mut Arc::make_mut(one).revision);
-            for revision in former.chain(&mut self.revision) {
-                revision.has_failed_requests = false;
-            }
         }
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
@@ -264,6 +248,21 @@ impl Restrict for Service {
             self.rebalance = None;
         }
         self.rebalance.restrict(level);
+    }
+}
+
+impl Restrict for Revision {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Routes.is_in(level) {
+            self.comparison = None;
+        }
+        if !Feature::Problems.is_in(level) {
+            self.author.clear();
+        }
+        self.has_failed_requests &= Feature::SiteFailures.is_in(level);
+        if !Feature::Teams.is_in(level) {
+            self.note = Note::default();
+        }
     }
 }
 
@@ -298,9 +297,12 @@ impl Restrict for JobStatus {
 impl Restrict for Stack {
     fn restrict(&mut self, level: u32) {
         specs_of(self).for_each(|spec| spec.restrict(level));
-        if !Feature::Problems.is_in(level) {
-            for revision in self.history.iter_mut().chain([&mut self.revision]) {
+        for revision in self.history.iter_mut().chain([&mut self.revision]) {
+            if !Feature::Problems.is_in(level) {
                 revision.author.clear();
+            }
+            if !Feature::Teams.is_in(level) {
+                revision.note = Note::default();
             }
         }
     }

@@ -61,6 +61,7 @@ pub const VOLUMES: Need = Named(Feature::Volumes, "managing the volumes of all n
 pub const IMPORTS: Need = Named(Feature::EndedTasks, "the import of ended tasks");
 pub const PASSWORDS: Need = Named(Feature::PasswordChanges, "changing a target's password");
 const NEW_PROBLEMS: Need = Named(Feature::Upkeep, "muting this kind of problem");
+pub const SESSIONS: Need = Named(Feature::Teams, "a session of the dashboard");
 const SITES: Need = Named(Feature::SiteFailures, "judging a site");
 pub const SOUNDNESS: Need = Named(Feature::SoundBackups, "this command about backups");
 
@@ -81,6 +82,7 @@ fn needs_of(request: &ControlRequest) -> &'static [Need] {
         R::CreateUser { user, .. } if !user.spec.hosts.is_empty() => &[USERS, HOSTS],
         R::GrantHosts { hosts, .. } if !hosts.is_empty() => &[USERS, HOSTS],
         R::CreateUser { .. } | R::GrantHosts { .. } | R::RemoveUser(_) => &[USERS],
+        R::ChangeSessions { .. } => &[SESSIONS],
         R::UpdateCluster { root: Some(_), .. } => &[ROOT],
         R::Backups(BackupRequest::Password { .. }) => &[BACKUPS, PASSWORDS],
         R::Backups(BackupRequest::Accept { .. } | BackupRequest::Finding { .. }) => {

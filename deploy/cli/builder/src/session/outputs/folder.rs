@@ -168,7 +168,10 @@ impl Writer {
         })?;
         let kind = mode::kind(unix_mode);
         if inode(&path).is_ok_and(|inode| self.inodes.contains(&inode)) {
-            let text = format!("this file system takes {} for another name of the output", path.display());
+            let text = format!(
+                "this file system takes {} for another name of the output",
+                path.display()
+            );
             return Err(Status::invalid_argument(text));
         }
         make_room(&path, kind == FileType::Directory).map_err(unwritable)?;

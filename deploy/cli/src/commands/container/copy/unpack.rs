@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, Bytes};
 use hyper::body::Incoming;
-use shoal_client::stream::Source;
-use tokio::sync::mpsc;
 use rustix::fs::FileType;
 use shoal_build_client::special_file;
+use shoal_client::stream::Source;
+use tokio::sync::mpsc;
 
 use super::plan::Plan;
 

@@ -82,6 +82,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
                 host.taken_ports = [(Protocol::Tcp, 8080)].into()
             });
         }
+        Kind::AccessClosed => sicken(world, kind),
         Kind::RoutesUnserved => report(world, |host| host.proxy_error = "taken".into()),
         Kind::MeshUnserved => {
             publish(world, 300);
@@ -123,16 +124,20 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::TermsForRenewal => break_order(world, false, true),
         Kind::NoCertificate => break_order(world, true, false),
         Kind::NotRenewed => break_order(world, true, true),
-        Kind::Receiver => world.apply(&[Change::put(Receiver {
-            name: "team".into(),
-            outage: Some(Outage {
-                attempts: 2,
-                ..Outage::default()
-            }),
-            ..Receiver::default()
-        })]),
+        Kind::Receiver => break_receiver(world),
         _ => panic!("{kind:?} needs a scene"),
     }
+}
+
+fn break_receiver(world: &mut World) {
+    world.apply(&[Change::put(Receiver {
+        name: "team".into(),
+        outage: Some(Outage {
+            attempts: 2,
+            ..Outage::default()
+        }),
+        ..Receiver::default()
+    })]);
 }
 
 fn start(world: &mut World, spec: ServiceSpec) -> ServiceId {
@@ -167,6 +172,9 @@ fn sicken(world: &mut World, kind: Kind) {
     match kind {
         Kind::Twin => world.change_node(1, |node| node.status.twin = Some([192, 0, 2, 9].into())),
         Kind::Unwritable => world.ail(1, |own| own.write_error = "read-only".into()),
+        Kind::AccessClosed => world.ail(1, |own| {
+            own.access_errors = [("port".into(), "it is taken".into())].into()
+        }),
         Kind::NodeMemory => world.ail(1, |own| own.lacks_memory = true),
         _ => world.ail(1, |own| own.lacks_processes = true),
     }
