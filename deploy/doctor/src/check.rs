@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_check() {
-        let page = include_str!("../../docs/operate/doctor.md");
+        let page = include_str!("../../docs/monitor/doctor.md");
         for check in ALL {
             let row = format!("| `{}` | {} |", check.id, check.severity.as_str());
             assert!(page.contains(&row), "{row}");

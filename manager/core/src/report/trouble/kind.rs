@@ -108,7 +108,7 @@ kinds! {
     NoLeader = Bad, NoLeader, doctor: Check::own("no-leader");
     /// A manager is missing, and one more would stop the cluster.
     Majority = Warn, Majority, doctor: MAJORITY;
-    /// A manager has [another state](../operate/backup.md#managers-that-differ) than the leader.
+    /// A manager has [another state](../data/backup.md#managers-that-differ) than the leader.
     Diverged = Bad, Diverged, health: Health::Diverged, doctor: Check::own("manager-diverged");
     /// The other managers cannot reach a manager.
     Unreachable = Bad, NodeLost, health: Health::Unreachable, doctor: NODE_DOWN;
@@ -148,24 +148,24 @@ kinds! {
     /// Such a network has no free address.
     NetworkFull = Bad, Network, doctor: NETWORK_FULL.released_as(Warn);
 
-    /// A task waits for a [volume](../applications/volumes.md) that is missing, ambiguous, or on a node that the task
+    /// A task waits for a [volume](../data/volumes.md) that is missing, ambiguous, or on a node that the task
     /// cannot use.
     DataAwaited = Bad, DataAwaited, health: Health::Degraded, why: Why::Volume, doctor: VOLUME_AWAITED;
     /// A service runs without data that it has left on another node or under a former name, until `volume use`, `volume forget` or
     /// `volume rm` settles it.
     DataLeft = Warn, DataLeft, health: Health::DataLeft, why: Why::DataLeft, doctor: VOLUME_LEFT;
-    /// A [failover](../applications/standby-copies.md#failover) has lost the last writes, until `backup accept`.
+    /// A [failover](../data/standby-copies.md#failover) has lost the last writes, until `backup accept`.
     WritesLost = Warn, DataLeft, health: Health::DataLeft, why: Why::DataLeft, doctor: WRITES_LOST;
     /// The last move of a volume has failed, or a drain or a constraint needs a move that cannot begin.
     MoveFailed = Warn, Move, health: Health::MoveFailed, why: Why::VolumeMove, doctor: VOLUME_MOVE;
 
-    /// A [backup](../operate/volume-backups.md) has failed, old ones cannot be removed, or a check cannot run.
+    /// A [backup](../data/volume-backups.md) has failed, old ones cannot be removed, or a check cannot run.
     BackupFailed = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
         metric: Metric::BackupProblems("failed");
     /// A backup is three hours late.
     BackupLate = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_FAILED,
         metric: Metric::BackupProblems("late");
-    /// A check or a restore has found a target [damaged](../operate/check-backups.md).
+    /// A check or a restore has found a target [damaged](../data/check-backups.md).
     BackupDamaged = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_UNSOUND,
         metric: Metric::BackupProblems("damaged");
     /// The folder of a target is out of reach, or its repository was replaced or repaired, or has lost a last backup.
@@ -180,10 +180,10 @@ kinds! {
     /// One node has both the data of a service and its backups.
     BackupOnOwnNode = Warn, BackupNode, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_NODE,
         metric: Metric::BackupProblems("own-node");
-    /// A [standby copy](../applications/standby-copies.md) has failed, is late, has no node, or cannot be promoted.
+    /// A [standby copy](../data/standby-copies.md) has failed, is late, has no node, or cannot be promoted.
     Standby = Warn, Standby, health: Health::Unprotected, why: Why::Backup, doctor: STANDBY_COPY,
         metric: Metric::BackupProblems("standby");
-    /// A [restored cluster](../operate/volume-backups.md#bring-a-whole-site-back) waits for
+    /// A [restored cluster](../data/volume-backups.md#bring-a-whole-site-back) waits for
     /// `shoal swarm restore --confirm`.
     Unconfirmed = Warn, Unconfirmed, health: Health::Unconfirmed, doctor: RESTORE_UNCONFIRMED,
         metric: Metric::BackupProblems("unconfirmed");

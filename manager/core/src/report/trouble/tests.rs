@@ -38,7 +38,7 @@ fn check_doctor(trouble: &Trouble, all: &[Trouble]) {
     let is_error = check.urgency.unwrap_or(row.urgency) == Urgency::Bad;
     if check.form == Form::Own {
         // The doctor's own test holds this page against its checks.
-        let page = include_str!("../../../../../deploy/docs/operate/doctor.md");
+        let page = include_str!("../../../../../deploy/docs/monitor/doctor.md");
         let severity = if is_error { "error" } else { "warning" };
         assert!(page.contains(&format!("| `{}` | {severity} |", check.id)));
         return;
