@@ -41,7 +41,8 @@ impl Note {
     }
 }
 
-fn one_line(text: &str) -> String {
+/// Joins the words of a text, and drops its control characters.
+pub fn one_line(text: &str) -> String {
     let words = text.split(|letter: char| letter.is_control() || letter.is_whitespace());
     Vec::from_iter(words.filter(|word| !word.is_empty())).join(" ")
 }

@@ -63,8 +63,8 @@ impl Server {
         };
         let at = now();
         self.0.lock().push(Call { path, body, at });
-        let rest = "Content-Length: 0\r\nConnection: close";
-        Ok(write!(stream, "HTTP/1.1 {status}\r\n{rest}\r\n\r\n")?)
+        let rest = "Content-Length: 9\r\nConnection: close\r\n\r\nsome\nword";
+        Ok(write!(stream, "HTTP/1.1 {status}\r\n{rest}")?)
     }
 
     fn calls(&self, path: &str) -> Vec<Call> {
@@ -121,7 +121,7 @@ fn only_a_lasting_problem_is_told_and_only_once() -> anyhow::Result<()> {
     shoal(&format!("notify add old {url}/moved"))?;
 
     let refusal = lab.own_cli("m1", "notify test old")?.refused()?;
-    ensure!(refusal.contains("302") && !refusal.contains("/moved"));
+    ensure!(refusal.contains("302 Found: some word") && !refusal.contains("/moved"));
     shoal("notify rm old")?;
     shoal("notify test hook")?;
     ensure!(server.calls("/hook")[0].body.contains(r#""Test":true"#));

@@ -140,14 +140,12 @@ fn listed_receiver(receiver: &Receiver) -> model::ListedReceiver {
 
 pub(crate) async fn add_receiver(context: Arc<Context>, mut request: Request) -> Answer {
     let new: model::NewReceiver = request.json().await?;
-    let suggested = delivery::form_of(&new.url)?;
+    let chosen = (!new.form.is_empty()).then(|| new.form.parse());
+    let form = delivery::form_of(&new.url, chosen.transpose().map_err(ApiError::invalid)?)?;
     let add = ReceiverRequest::Add {
         name: request.id().to_owned(),
         url: Hidden::new(new.url),
-        form: match new.form.as_str() {
-            "" => suggested,
-            chosen => chosen.parse().map_err(ApiError::invalid)?,
-        },
+        form,
     };
     submit(&context, &request, add).await
 }
@@ -170,13 +168,7 @@ pub(crate) async fn test_receiver(context: Arc<Context>, request: Request) -> An
     let receiver = cluster.receiver(name);
     let receiver = receiver.ok_or_else(|| receivers::not_found(name))?;
 
-    let now = cluster.manager().now();
-    let result = delivery::call(&context.engine, &cluster, receiver, None, now).await;
-    result.map_err(|refusal| {
-        Failure::conflict(format!(
-            "cannot tell the receiver {name}: {}",
-            refusal.reason
-        ))
-    })?;
+    let result = delivery::test(&context.engine, &cluster, receiver).await;
+    result.map_err(|why| Failure::conflict(format!("cannot tell the receiver {name}: {why}")))?;
     Ok(no_content())
 }

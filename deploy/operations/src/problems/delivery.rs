@@ -4,10 +4,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
-use reqwest::Url;
+use reqwest::{Response, Url};
 use shoal_engine::Engine;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::note::one_line;
 use shoal_proto::receiver::{Form, Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
 
@@ -15,9 +16,11 @@ use super::request::Letter;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LONGEST_URL: usize = 2048;
+const LONGEST_ANSWER: usize = 400;
 
-/// Checks the URL of a new receiver, and returns the form that its host suggests. No error repeats the URL.
-pub fn form_of(url: &str) -> Result<Form, Failure> {
+/// Checks the URL of a new receiver, and returns the chosen form, or else the one that its host suggests. No error
+/// repeats the URL.
+pub fn form_of(url: &str, chosen: Option<Form>) -> Result<Form, Failure> {
     let invalid = |reason: &str| Failure::invalid(format!("invalid URL of a receiver: {reason}"));
     if url.len() > LONGEST_URL {
         return Err(invalid(&format!("it is longer than {LONGEST_URL} bytes")));
@@ -29,6 +32,17 @@ pub fn form_of(url: &str) -> Result<Form, Failure> {
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or_else(|| invalid("expected https://HOST/PATH or http://HOST/PATH"))?;
 
+    if let Some(form) = chosen {
+        return Ok(form);
+    }
+    // Teams accepts any JSON and then drops it, so not even a test would fail.
+    if let Some(service) = service_with_own_form(&url) {
+        return Err(Failure::invalid(format!(
+            "this is an address of {service}, which shows none of Shoal's messages: use a relay such as Apprise or \
+             ntfy, or add --type json if the receiver is set up to read that"
+        )));
+    }
+
     Ok(match url.host_str().unwrap_or_default() {
         "hooks.slack.com" => Form::Slack,
         "discord.com" | "discordapp.com" | "ptb.discord.com" | "canary.discord.com" => {
@@ -39,7 +53,25 @@ pub fn form_of(url: &str) -> Result<Form, Failure> {
     })
 }
 
-/// Makes one request. Without a message, it is a heartbeat or a test.
+fn service_with_own_form(url: &Url) -> Option<&'static str> {
+    const TEAMS: [&str; 4] = [
+        ".webhook.office.com",
+        "outlook.office.com",
+        ".logic.azure.com",
+        ".api.powerplatform.com",
+    ];
+    let host = url.host_str()?;
+    let has_token = url.query_pairs().any(|(key, _)| key == "token");
+    if TEAMS.iter().any(|end| host.ends_with(end)) {
+        Some("Microsoft Teams")
+    } else if host == "chat.googleapis.com" {
+        Some("Google Chat")
+    } else {
+        (has_token && url.path().ends_with("/message")).then_some("Gotify")
+    }
+}
+
+/// Makes one request. Without a message, it is a heartbeat.
 pub async fn call(
     engine: &Engine,
     store: &Store,
@@ -47,13 +79,49 @@ pub async fn call(
     message: Option<&Message>,
     now: Timestamp,
 ) -> Result<(), Refusal> {
-    let refusal = |reason| Refusal {
+    let answer = send(engine, store, receiver, message).await;
+    let answer = answer.map_err(|reason| Refusal {
         reason,
         retry_after: Duration::ZERO,
-    };
+    })?;
+    match answer.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(Refusal {
+            reason: format!("the server has answered {status}"),
+            retry_after: retry_after(answer.headers(), now).unwrap_or_default(),
+        }),
+    }
+}
+
+/// Sends a test. The error quotes the server, which may repeat the secret URL, so it must not be stored.
+pub async fn test(engine: &Engine, store: &Store, receiver: &Receiver) -> Result<(), String> {
+    let mut answer = send(engine, store, receiver, None).await?;
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    let mut body = Vec::new();
+    while body.len() < LONGEST_ANSWER
+        && let Ok(Some(chunk)) = answer.chunk().await
+    {
+        body.extend_from_slice(&chunk);
+    }
+    body.truncate(LONGEST_ANSWER);
+    Err(match one_line(&String::from_utf8_lossy(&body)) {
+        text if text.is_empty() => format!("the server has answered {status}"),
+        text => format!("the server has answered {status}: {text}"),
+    })
+}
+
+async fn send(
+    engine: &Engine,
+    store: &Store,
+    receiver: &Receiver,
+    message: Option<&Message>,
+) -> Result<Response, String> {
     // After a redirect, the request would arrive without its body, and yet succeed.
     let client = engine.registry().web_client_without_redirects();
-    let client = client.map_err(|failure| refusal(failure.message))?;
+    let client = client.map_err(|failure| failure.message)?;
 
     let letter = Letter {
         store,
@@ -62,14 +130,7 @@ pub async fn call(
     };
     let request = letter.request(&client).timeout(TIMEOUT);
     let answer = request.send().await;
-    let answer = answer.map_err(|error| refusal(chain(&error.without_url())))?;
-    match answer.status() {
-        status if status.is_success() => Ok(()),
-        status => Err(Refusal {
-            reason: format!("the server has answered {status}"),
-            retry_after: retry_after(answer.headers(), now).unwrap_or_default(),
-        }),
-    }
+    answer.map_err(|error| chain(&error.without_url()))
 }
 
 /// The header has a date or a number of seconds. Discord's numbers can have a fraction.
@@ -95,14 +156,28 @@ mod tests {
             ("https://ntfy.sh/x", Form::Ntfy),
             ("http://hooks.slack.com.example.test/x", Form::Json),
         ] {
-            assert_eq!(form_of(url).unwrap(), expected, "{url}");
+            assert_eq!(form_of(url, None).unwrap(), expected, "{url}");
         }
         for url in [
             "hunter2",
             "ftp://a.test/hunter2",
             "https://a.test/hunter2 x",
         ] {
-            assert!(!form_of(url).unwrap_err().message.contains("hunter2"));
+            assert!(!form_of(url, None).unwrap_err().message.contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn services_that_need_their_own_form_are_refused_unless_one_is_chosen() {
+        for (url, service) in [
+            ("https://a.webhook.office.com/webhookb2/x", "Teams"),
+            ("https://p.westus.logic.azure.com:443/workflows/x", "Teams"),
+            ("https://a.environment.api.powerplatform.com/x", "Teams"),
+            ("https://chat.googleapis.com/v1/spaces/x", "Google Chat"),
+            ("https://push.example.test/message?token=x", "Gotify"),
+        ] {
+            assert!(form_of(url, None).unwrap_err().message.contains(service));
+            assert_eq!(form_of(url, Some(Form::Json)).unwrap(), Form::Json);
         }
     }
 
