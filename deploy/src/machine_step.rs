@@ -23,6 +23,7 @@ use system::{put, put_program, run, systemctl};
 const SERVICE: &str = include_str!("../systemd/shoal.service");
 const SOCKET: &str = include_str!("../systemd/shoal.socket");
 const GUARD_SERVICE: &str = include_str!("../systemd/shoal-guard.service");
+const NEEDRESTART: &str = include_str!("../systemd/needrestart.conf");
 const UNITS: &str = "/etc/systemd/system";
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -141,11 +142,23 @@ async fn replace(place: &Place) -> anyhow::Result<()> {
     if place.package {
         return package::install(NEW_PACKAGE).await;
     }
+    ward_off_needrestart()?;
     put_program(Path::new(NEW_PROGRAM), &place.program)?;
     if shoal_engine_sys::process::find_program("restorecon").is_some() {
         run("restorecon", &[&place.program.to_string_lossy()]).await?;
     }
     Ok(())
+}
+
+/// needrestart may be installed later. A file that the admin has changed stays.
+fn ward_off_needrestart() -> anyhow::Result<()> {
+    let folder = Path::new("/etc/needrestart/conf.d");
+    let file = folder.join("shoal.conf");
+    if file.exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    put(&file, NEEDRESTART)
 }
 
 async fn reach(addresses: &[String]) -> anyhow::Result<()> {
