@@ -207,7 +207,7 @@ need_live() {
   need_hosts
   # docker.io provides dockerd for comparisons and a second version of docker's command line.
   need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl wireguard-go wireguard-tools
-  need e2fsprogs xfsprogs
+  need e2fsprogs xfsprogs keepalived
   need_servers
   need_pebble
   need_sshd

@@ -20,6 +20,11 @@ fn an_encrypted_service_survives_the_loss_of_a_zone() -> anyhow::Result<()> {
 }
 
 #[test]
+fn an_address_leaves_a_drained_a_lost_and_a_killed_holder() -> anyhow::Result<()> {
+    follow("address", &[])
+}
+
+#[test]
 fn four_greedy_programs_are_held_back() -> anyhow::Result<()> {
     follow("isolation", &[])
 }

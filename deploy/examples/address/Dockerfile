@@ -1,0 +1,2 @@
+FROM debian:13-slim
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl iproute2 keepalived
