@@ -9,16 +9,20 @@ const MANUAL: &str = "deploy/docs";
 const MOST_PAGES_IN_A_FOLDER: usize = 12;
 
 fn pages_below(folder: &Path) -> Vec<PathBuf> {
-    let mut pages = Vec::new();
+    files_below(folder, "md")
+}
+
+fn files_below(folder: &Path, wanted: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
     for entry in folder.read_dir().unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            pages.extend(pages_below(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            pages.push(path);
+            files.extend(files_below(&path, wanted));
+        } else if path.extension().is_some_and(|ending| ending == wanted) {
+            files.push(path);
         }
     }
-    pages
+    files
 }
 
 /// Returns the lines outside of code blocks.
@@ -136,6 +140,24 @@ fn the_api_page_lists_every_route() {
 
     for route in routes {
         assert!(documented.contains(&route.as_str()), "api.md lacks {route}");
+    }
+}
+
+/// A comment in each row names live tests.
+#[test]
+fn a_test_stands_behind_each_failure_of_the_production_page() {
+    let root = Path::new(ROOT);
+    let page = read_to_string(root.join(MANUAL).join("operate/production.md")).unwrap();
+    let files = files_below(&root.join("tests/tests/live"), "rs");
+    let code = String::from_iter(files.iter().map(|file| read_to_string(file).unwrap()));
+
+    let (_, table) = page.split_once("|---|---|---|---|\n").unwrap();
+    assert!(table.starts_with('|'));
+    for row in table.lines().take_while(|line| line.starts_with('|')) {
+        let (_, rest) = row.split_once("<!--").expect(row);
+        for test in rest.split_once("-->").expect(row).0.split(' ') {
+            assert!(code.contains(&format!("#[test]\nfn {test}(")), "{test}");
+        }
     }
 }
 

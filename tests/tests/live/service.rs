@@ -389,6 +389,22 @@ fn a_failed_update_rolls_back() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_crashed_task_is_replaced() -> anyhow::Result<()> {
+    let lab = Lab::up("crashed", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.service("m1", "c", "--stop-signal KILL", &["sleep", "1000"])?;
+    converged(&lab, "m1", "c", "1/1")?;
+    let old = lab.ok("m1", "ps -q")?;
+    lab.ok("m1", &format!("kill {old}"))?;
+    until(60, "another container runs", || {
+        let running = lab.ok("m1", "ps -q")?;
+        ensure!(!running.is_empty() && running != old);
+        Ok(())
+    })?;
+    lab.down()
+}
+
+#[test]
 fn service_logs_contain_all_tasks() -> anyhow::Result<()> {
     let lab = Lab::up("logs", 2, 1)?;
     lab.load_image(&["m1", "m2", "w1"])?;

@@ -45,8 +45,7 @@ fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
 
 /// Returns the commands in a block of the guide, without the word `shoal` and without comments.
 fn guide(block: usize) -> anyhow::Result<Vec<String>> {
-    let page =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/docs/data/volume-backups.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/docs/data/volume-backups.md");
     let page = fs::read_to_string(page)?.replace("\\\n", "");
     let (_, section) = page
         .split_once("## Bring a whole site back")
