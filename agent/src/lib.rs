@@ -9,6 +9,11 @@
 //!     ^                   |                                     |
 //!     +----statuses-------+<------------- reporter <------------+
 //! ```
+//!
+//! ## Where to begin
+//! - A task runs: `life.rs` is the state machine that chooses the operations of its actor.
+//! - The node restarts or boots tasks without a manager: `alone.rs` and `proto/src/alone.rs`.
+//! - A volume is opened, closed or moved: `volumes.rs`.
 
 pub mod agent;
 pub mod alone;

@@ -19,6 +19,8 @@
 //!   the daemon stops.
 //!
 //! All crates share [`shoal_model`](model), with Docker's JSON types, and `shoal_host`, with the engine's options.
+//! `shoal_image`, `shoal_network` and `shoal_runtime` do not import each other, so they compile side by side.
+//! `shoal_registry` builds on `shoal_image`, and `shoal_build` on both. `tests/src/manifests.rs` checks this.
 //!
 //! # Where to begin reading
 //!
@@ -32,6 +34,27 @@
 //! 5. `container/end.rs` handles the exit.
 //!
 //! `container/restore.rs` finds the running containers again after a restart of the daemon.
+//!
+//! Other topics begin in these files:
+//!
+//! - A plain container starts again, or Compose replaces it: `container/network/former.rs`, `container/sidecars.rs` and
+//!   `container/own_files.rs`.
+//! - A container mounts the volume of a plugin: `volume/drivers.rs` and `volume/plugin_volume.rs`.
+//! - A container mounts Docker's socket or data folder: `container/mounts/docker_paths.rs` and
+//!   `container/socket_mounts.rs`.
+//! - A build, which needs no manager, runs its steps: `builder.rs`.
+//!
+//! # The types on the way to a process
+//!
+//! 1. `CreateRequest` (`engine/model/src/container.rs`) is the API's JSON for a container.
+//! 2. `Record` (`container/record.rs`) is the stored container: the request merged with the image's configuration and
+//!    the defaults. That of a build step is never stored.
+//! 3. `RootfsMount` (`engine/host/src/rootfs.rs`) has the layers and folders of the root file system.
+//! 4. `SpecInput` (`engine/runtime/src/spec.rs`) is the container with users, volumes and namespaces resolved. At each
+//!    start, it is built and turned into a `BuiltSpec`: the OCI specification and the compiled seccomp filter.
+//! 5. `ShimConfig` (`engine/runtime/src/shim/config.rs`) is the shim's other input: runtime, streams, log and cgroup.
+//! 6. The trait `Runtime` (`engine/runtime/src/runtime.rs`) starts the process, with the built-in runtime or a binary
+//!    such as runc.
 
 pub(crate) mod apparmor;
 pub mod builder;

@@ -7,7 +7,8 @@
 //!
 //! The minority may be right, so only the operator ends a difference. While a majority of the voters answers and
 //! agrees on another state, this manager is outvoted, and its raft core does not run. Without such a majority, all
-//! managers serve on. [`guard`] keeps the messages of raft from overwriting a state.
+//! managers serve on. [`guard`] keeps the messages of raft from overwriting a state. During a difference, nodes keep
+//! the tasks that their manager does not know.
 //!
 //! The digests of a resting manager soon become too old to compare. So both sides keep a difference in a [`file`],
 //! until they agree at a later index or one of them leaves the group.

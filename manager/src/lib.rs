@@ -1,5 +1,11 @@
 //! A Shoal manager: the replicated store, the certificate authority, and the service for agents.
 //!
+//! ## Where to begin
+//! - A lost cluster is recovered: `revive.rs` and `backup.rs`.
+//! - A node loads an image from other nodes: `spread.rs`, and on the node `engine/registry/src/peers.rs`.
+//! - A service names a tag that no registry knows: `tags.rs`. `manager/core/src/cluster/images.rs` plans copies of the
+//!   image.
+//!
 //! ## Design notes
 //! The store and the planners are in the crate `shoal-manager-core`, which performs no I/O. This
 //! crate contains everything that waits, communicates or writes to disk.

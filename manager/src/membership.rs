@@ -9,6 +9,10 @@
 //! the loop. The loop gives the node a vote when it is up to date. If a node is demoted or removed
 //! from the cluster, the loop first removes it from the group. The loop changes the role of a
 //! demoted node only afterwards, because a voting member must keep its manager certificate.
+//!
+//! A change of roles takes no node down. A new manager gets its vote only when it has the whole earlier state, because
+//! writes may wait for a voter. Before a demotion, the other managers must answer a new heartbeat. A demoted manager
+//! closes its sessions at once, because it never hears that the group has removed it.
 
 mod steps;
 

@@ -1,4 +1,6 @@
 //! The replicated log of the store.
+//!
+//! This folder has the encrypted log on redb, the transport between managers, and the snapshots.
 
 pub mod database;
 mod digests;

@@ -1,4 +1,8 @@
 //! Problems: the faults of a cluster that need a person, and the records of their course.
+//!
+//! ## Design notes
+//! Receivers get names, but no errors or output of programs: the `detail` of a problem is never stored, and messages
+//! are made from the store.
 
 use std::fmt;
 

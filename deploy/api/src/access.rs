@@ -5,7 +5,8 @@
 //! - Admission checks the body of a change (`shoal_operations::rights`).
 //! - Answers with specs pass [`hide`]. Routes about the containers, images and volumes of one node are for admins,
 //!   and need no filter.
-//! - A certificate holds no rights. The store has them, and a leader confirms the store for each request.
+//! - A certificate holds no rights. The store has them, and a leader confirms the store for each request, and
+//!   while a connection is open.
 
 mod action;
 pub(crate) mod hide;

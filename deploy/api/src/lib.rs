@@ -1,5 +1,11 @@
 //! The Docker Engine HTTP API of a Shoal node.
 //!
+//! ## Where to begin
+//! - A user enters a task on another node, or asks for its usage: `remote.rs`, then `manager/src/stream_relay.rs` and
+//!   `agent/src/streams.rs`.
+//! - A user connects with a certificate: `deploy/src/daemon/tls/policy.rs`, then `access.rs`.
+//! - Versions of the API differ: `gate.rs`.
+//!
 //! ## Design notes
 //! - `server` accepts connections, and lets attach, exec and build clients take them over.
 //! - `routes` is the table of routes. It leads each request, after version negotiation, to one

@@ -6,6 +6,7 @@
 //!   named after the command: `shoal volume` is `commands/volume.rs`.
 //! - `commands/service/create.rs` is a typical command: it declares the flags, builds the body of the
 //!   request in a pure function, sends the request and prints the result.
+//! - `commands/stack/send.rs` sends the image of a deployer, which `engine/image/src/sent.rs` takes.
 //! - `parse/` holds shared flags and the parsers of their values. `parse/host.rs` selects the daemon.
 //! - Three crates beside this one do the rest: `client` speaks HTTP with the daemon, `render` prints,
 //!   and `fleet` works on machines through ssh.
@@ -18,6 +19,8 @@
 //!   survive, because `inspect` prints the JSON itself and an update goes through a `Document`.
 //! - The commands for containers and images read JSON by path (`shoal_client::look`). New commands must not.
 //! - Exit codes are docker's: 125 for a usage error, 1 for an unknown command.
+//! - No command repeats a write. A command that changes one machine uses only the first manager of its context
+//!   (`parse/scope.rs`).
 
 #[cfg(test)]
 mod columns;

@@ -1,4 +1,6 @@
 //! The command line without the daemon, for laptops and CI on Linux and macOS. It is installed as `shoal`.
+//!
+//! It uses no crate that needs Linux, which `tests/src/manifests.rs` checks.
 
 use shoal_cli::{Grammar, Own};
 use shoal_render::output;

@@ -6,6 +6,18 @@
 //! - `load.rs` lists the steps from the files to the project.
 //! - `support.rs` reports the keys that a machine or a stack does not apply.
 //!
+//! ## The way of a Compose file
+//! 1. The command line (`deploy/cli/src/commands/project.rs`) passes files and variables to `load.rs`, which merges and
+//!    checks them. No daemon reads YAML.
+//! 2. For one machine, `machine.rs` computes the requests and their difference from the existing containers, and
+//!    `deploy/cli/src/commands/compose/converge.rs` sends them. Labels are the only state of a project.
+//! 3. For a stack, `stack.rs` makes one `StackRequest` for `/shoal/v1/stacks`. The API converts its specs
+//!    (`deploy/api/src/swarm/stacks.rs`).
+//! 4. The leader rehearses the request on a copy of the store (`manager/core/src/control/stack.rs`). `stack plan` ends
+//!    here. A deployment stores a new revision of the `Stack` (`proto/src/stack.rs`).
+//! 5. The planner of stacks (`manager/core/src/services/stack.rs`) writes each service when its dependencies are ready.
+//!    The client only watches.
+//!
 //! ## Design notes
 //! - The authority is `docker compose config` 2.40. Where the specification and that program
 //!   disagree, the reader follows the program, because people have tested their files with it.

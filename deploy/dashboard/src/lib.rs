@@ -12,7 +12,7 @@
 //!
 //! ## Design notes
 //! - The server has only the rights of its context, or of the browser's session. The daemon checks
-//!   each request, so neither the server nor the pages enforce roles.
+//!   each request, so neither the server nor the pages enforce roles. A browser's session can only read.
 //! - Browsers send a cookie to all ports of a host, and so to the servers of other local users. The
 //!   pages therefore keep the token in the storage of their origin, and send it in a header.
 //! - A browser opens six connections to an origin, for all tabs together. Websockets do not count,

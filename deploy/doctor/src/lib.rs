@@ -1,5 +1,7 @@
 //! The checks of `shoal doctor`: facts go in, and findings come out. This crate does no I/O.
 //!
+//! `deploy/src/daemon/doctor.rs` and `deploy/api/src/doctor.rs` gather the facts.
+//!
 //! ## Design notes
 //! - `check` is the table of all checks. A check has one message for all objects, so equal findings can be grouped.
 //! - Each node checks its own [`host`] and sends findings, not facts. So a node can have checks that its manager

@@ -1,4 +1,9 @@
 //! The cluster's networks on this node.
+//!
+//! ## Where to begin
+//! - A plain container joins an overlay network: `network/attachments.rs`, and on the leader
+//!   `manager/core/src/control/attachment.rs`.
+//! - A client requests a routed host: `network/routes.rs`, then `engine/network/proxy/src/lib.rs`.
 
 pub(crate) mod attachments;
 mod contacts;

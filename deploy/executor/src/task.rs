@@ -1,4 +1,11 @@
 //! Runs one task as a container.
+//!
+//! The `Task` reaches the node as an `AssignmentItem` (`proto/src/assignment.rs`), and the agent adds its secrets and
+//! configs as `Dependencies` (`agent/src/executor.rs`). `task/container_spec.rs` builds the engine's `CreateRequest`.
+//!
+//! ## Design notes
+//! An image that a deployer has sent runs only under a name of its stack. Admission checks the name, and the node
+//! checks the image's label.
 
 mod container_spec;
 mod host_ports;

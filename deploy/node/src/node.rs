@@ -6,8 +6,8 @@
 //! restart share one code path. Only one operation at a time may change the membership; a second
 //! one fails instead of waiting.
 //!
-//! The folder may hold the last copy of a cluster's state. Only `swarm leave`, and an init or a join that
-//! has failed, delete it. A start that finds files missing says which ones, and changes nothing.
+//! The folder may hold the last copy of a cluster's state. Only `swarm leave`, and an init, a join or a restore
+//! that has failed, delete it. A start that finds files missing says which ones, and changes nothing.
 
 mod checkup;
 mod folder;

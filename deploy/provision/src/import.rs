@@ -5,6 +5,8 @@
 //! - A plan lists only the objects that Shoal lacks, so a plan after an interruption has the rest.
 //! - A task that Docker would not start again arrives as an ended task, and a job without a run.
 //! - Docker forgets a removed service. The [`Journal`] therefore keeps each [`Cutover`].
+//! - An import only reads Docker's volumes. It saves Docker's specs before it stops a stack, and `--undo` starts the
+//!   stack again from them.
 
 mod ended;
 mod group;

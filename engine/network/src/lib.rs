@@ -14,6 +14,15 @@
 //! Begin reading with [`overlay::plan`]: it shows in one file how this crate works. Then follow
 //! `attach` from [`controller`] through `sandbox` to `rules`.
 //!
+//! ## Other entry points
+//! - A client connects to a name or a published port: `rules.rs`, `mesh.rs` and `companion.rs`.
+//! - A task answers a client whose address it sees: `rules/way_back.rs`.
+//! - A task joins a macvlan network or a bridge of the cluster: `instances.rs` and `sandbox/macvlan.rs`.
+//! - An endpoint reaches all nodes of its network: `proto/src/compact.rs`, `proto/src/cluster_network.rs`, then
+//!   `derived.rs`.
+//! - A packet crosses an encrypted network: `tunnel.rs`.
+//! - A container has a bandwidth limit: `shaper.rs`.
+//!
 //! ## Design notes
 //! - The wanted state of the kernel is computed as plain values ([`rules`], [`overlay::plan`],
 //!   [`dns::zone`]), and tested without a kernel.

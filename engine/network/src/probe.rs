@@ -7,6 +7,8 @@
 //!
 //! A firewall in a container may drop the requests. So a task leaves only if another task of its service
 //! answers, and the containers of this node take turns as the sender.
+//!
+//! The node neither stores nor shares the result.
 
 mod echo;
 mod tally;

@@ -23,6 +23,7 @@
 //!   daemon need not poll until `shim.sock` appears.
 //! - The shim uses no abstract Unix sockets, because these have no file permissions. `shim.sock`
 //!   lies in a directory that only root can enter.
+//! - The shim starts before any thread exists, and fails closed: a security setting that cannot be applied is an error.
 
 pub mod client;
 pub mod config;

@@ -1,4 +1,7 @@
 //! Slots: the tasks in each slot of a service, and the creation of new ones.
+//!
+//! For the loss of a node, begin with `slot/returning.rs`. On the node, `deploy/executor/src/task/predecessors.rs`
+//! keeps a task from running on the same data as the one that it replaces.
 
 pub(crate) mod crashes;
 pub(crate) mod direction;

@@ -1,6 +1,9 @@
 //! The cluster's knowledge of named volumes: the reports of nodes, the orders to them, and the decisions of users.
 //!
 //! The store keeps the users of each volume, and tells which volumes tie a task (`store/volumes.rs`).
+//!
+//! To see how a volume places a task, read `proto/src/volume.rs`, this module, and then `agent/src/volumes.rs`. Moves
+//! are planned in `data/mover.rs`.
 
 pub(crate) mod decide;
 pub(crate) mod moves;

@@ -1,6 +1,10 @@
 //! Decides when a silent node is suspect, and when it is down: traffic moves at once, and tasks move after a delay.
 //!
 //! The time until a node is down grows with the heartbeat period, so a longer period takes no patience from a node.
+//!
+//! ## Design notes
+//! The manager with the node's session measures the silence, unless it is overloaded. The leader limits the rate at
+//! which nodes go down (`manager/core/src/control/outage.rs`).
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;

@@ -14,6 +14,8 @@
 //! the round trip that the leader's messages tell, so that they wait at least as long as it plans.
 //! They forget their own round trips then: a follower measures only during elections, so it would keep the
 //! delays of the fault that caused the last one, and refuse to replace the next failed leader.
+//!
+//! The timing affects only speed, never data.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

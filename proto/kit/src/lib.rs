@@ -1,5 +1,7 @@
 //! Async building blocks that managers, agents and engines share. They know nothing about services
 //! or tasks.
+//!
+//! They include the clock, entropy, back-off, the identity of a node, TLS, join tokens, and the merge of logs by time.
 
 pub mod backoff;
 pub mod blocking;

@@ -3,6 +3,8 @@
 //!
 //! Start with [`Client`]. [`endpoint`] has the ways to a daemon, and [`ssh`] the logins to machines. [`contexts`] and
 //! [`credentials`] read the files that `shoal` shares with the docker CLI.
+//!
+//! `client/failover.rs` lets a context take another manager.
 
 mod client;
 pub mod context;

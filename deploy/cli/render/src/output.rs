@@ -1,4 +1,6 @@
 //! Functions that print a command's output. They escape control characters, unless their name has `exact`.
+//!
+//! JSON and other data for programs therefore need `exact_line` or `exact_text`.
 
 use std::io::Write as _;
 

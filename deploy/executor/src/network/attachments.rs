@@ -8,6 +8,9 @@
 //! crashed, or an answer may have been lost. The only state in this module is the set of
 //! attachments that are being released, because such an attachment must not be used again, even
 //! before the managers have received the request.
+//!
+//! A plain container starts on an overlay network only after its node has received the attachment, the object that
+//! holds its address. A node can request attachments only for itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -6,6 +6,9 @@
 //! plan therefore only orders the candidates, and the disk is measured again before each removal.
 //!
 //! Measuring and cleaning run side by side, because a registry may take long to answer.
+//!
+//! A full or sick disk evicts no task. The node removes only images that their registry confirms, or that the cluster's
+//! revisions can spare.
 
 mod cleaner;
 mod limit;

@@ -8,6 +8,8 @@
 //! and `target` (connections to one task, perhaps through the `hop`). `readiness` answers the checks of
 //! load balancers. All bounds are in [`limits`].
 //!
+//! Routes come from `manager/core/src/dispatch/routes.rs`, through `deploy/executor/src/network/routes.rs`.
+//!
 //! ## Design notes
 //! - Each worker thread has its own runtime and its own connections to tasks, so a request never
 //!   changes threads. The main thread accepts connections and deals them out.
@@ -16,6 +18,7 @@
 //!   each table, because the address of a task that has left can soon belong to another container.
 //! - Each process has its own control socket in the folder. The daemon finds retired processes
 //!   there even after its own restart, or after a crash of their successor.
+//! - Only the proxy reads requests from the internet, and it does not have the node's key.
 
 mod access_log;
 mod client;

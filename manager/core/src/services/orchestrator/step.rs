@@ -4,6 +4,8 @@
 //! The old task of a move or an update stops only when its successor can take over. With start-first, that is when the
 //! successor runs. With stop-first, or if both need one host port, they take turns: the successor is prepared, the old
 //! task stops, and the successor starts. So a change that finds no node or no image stops nothing.
+//!
+//! The real scheduler decides whether the successor has a node, with both tasks in the slot.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;

@@ -7,6 +7,9 @@
 //!
 //! While the managers are away, nodes restart failed containers in place, and the monitoring periods pass on the clock.
 //! So the leader waits for the reports of the nodes before it trusts a status from before its outage.
+//!
+//! The end of a machine is no failure of a program. The node reports it as a fact, and an update only counts such
+//! losses.
 
 use std::sync::Arc;
 use std::time::Duration;
