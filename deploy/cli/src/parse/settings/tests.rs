@@ -37,11 +37,6 @@ fn table<S: Extended>(page: &str, has_deployers: bool) -> String {
 
         let help = row.help.replace(" (e.g.", ";");
         let meaning = help.split(';').next().unwrap();
-        // The head of the page names the usual level.
-        let level = match row.level() {
-            3 => String::new(),
-            level => format!("; level {level}"),
-        };
         let secret = if row.is_secret { "; secret" } else { "" };
         let rights = match row.deployer {
             Allowed::Nothing if has_deployers => "; only for admins".to_owned(),
@@ -51,7 +46,7 @@ fn table<S: Extended>(page: &str, has_deployers: bool) -> String {
             Allowed::NoShorterRetention => "; deployers: only longer".to_owned(),
         };
         table += &format!(
-            "| {label} | {} | {} | {meaning}{level}{secret}{rights} |\n",
+            "| {label} | {} | {} | {meaning}{secret}{rights} |\n",
             row.values, row.default
         );
     }
