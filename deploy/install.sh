@@ -53,8 +53,8 @@ main() {
 
   folder=${SHOAL_INSTALL_DIR:-/usr/local/bin}
   [ -n "${SHOAL_INSTALL_DIR:-}" ] || [ -w "$folder" ] || folder=$HOME/.local/bin
-  if [ "$kind" = client ] && "$folder/shoal" daemon --help >/dev/null 2>&1; then
-    fail "$folder/shoal is the whole program, which a daemon may need: upgrade it with 'shoal swarm upgrade'"
+  if grep -qs "^ExecStart=$folder/shoal " /etc/systemd/system/shoal.service; then
+    fail "$folder/shoal is this machine's daemon: set SHOAL_INSTALL_DIR, and run 'swarm upgrade' from there"
   fi
 
   # In the same folder, the new file replaces the old one in one step.

@@ -178,7 +178,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("shoal-provision", &["shoal-api-types", "shoal-proto"]),
     ("shoal-dashboard", &["shoal-kit", "shoal-proto"]),
     ("shoal-client-program", &["shoal-cli", "shoal-render"]),
-    ("shoal-client", &["shoal-api-types", "shoal-provision"]),
+    (
+        "shoal-client",
+        &[
+            "shoal-api-types",
+            "shoal-provision",
+            "shoal-kit",
+            "shoal-proto",
+        ],
+    ),
     ("shoal-render", &["shoal-proto", "shoal-doctor"]),
     (
         "shoal-fleet",

@@ -62,10 +62,10 @@ impl Budget {
     }
 }
 
-/// One machine can use all addresses of its IPv6 network.
+/// One site can use all addresses of its IPv6 prefix.
 fn network_of(visitor: IpAddr) -> IpAddr {
     match visitor.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into(),
         address => address,
     }
 }
@@ -80,9 +80,9 @@ mod tests {
         let mut passed =
             |address: fn(u16) -> IpAddr| (0..2000).filter(|n| budget.spend(address(*n))).count();
 
-        assert_eq!(passed(|n| [0x2001, 0xdb8, 0, 0, 0, 0, 0, n].into()), 100);
-        assert_eq!(passed(|n| [0x2001, 0xdb8, 1, n, 0, 0, 0, 1].into()), 400);
+        assert_eq!(passed(|n| [0x2001, 0xdb8, 0, n, 0, 0, 0, n].into()), 100);
+        assert_eq!(passed(|n| [0x2001, 1, n, 0, 0, 0, 0, 1].into()), 400);
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(passed(|n| [0x2001, 0xdb8, 2, n, 0, 0, 0, 1].into()), 50);
+        assert_eq!(passed(|n| [0x2001, 2, n, 0, 0, 0, 0, 1].into()), 50);
     }
 }

@@ -34,6 +34,7 @@ async function resume() {
   location.replace(target);
 }
 
+document.querySelector("h1")?.replaceChildren(`Sign in to ${location.hostname}`);
 document.querySelector("button")?.addEventListener("click", signIn);
 addEventListener("hashchange", () => location.reload());
 if (code) show(true);

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use anyhow::{Context as _, ensure};
+use shoal_engine_sys::netns::Namespace;
 use shoal_tests::command::{CommandOutput, Process, command, run, run_with_input};
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::machines::Machines;
@@ -209,10 +210,8 @@ fn a_laptop_without_rust_gets_from_a_download_to_https_on_three_servers() -> any
     let tasks = laptop.ok("shoal stack ps -q shop")?;
     laptop.ok("cd shop; shoal stack deploy --message again shop")?;
     assert_eq!(laptop.ok(history)?, revision);
-    assert_eq!(
-        laptop.ok("shoal stack history --format {{.Message}} shop")?,
-        "again"
-    );
+    let messages = laptop.ok("shoal stack history --format {{.Message}} shop")?;
+    ensure!(messages.ends_with(" trunk: Open the shop"), "{messages}");
     assert_eq!(laptop.ok("shoal stack ps -q shop")?, tasks);
 
     let Laptop {
@@ -245,6 +244,8 @@ fn a_setting_opens_the_port_for_users_on_present_and_later_managers() -> anyhow:
     let user = lab.user("m1", "ci", "--role viewer")?;
     user.docker("node ls")?.ok()?;
     until_problems(&lab, |all| !all.contains("cannot open"))?;
+    let guess = user.docker("events --until 1s --filter label=revision.author=ann")?;
+    ensure!(guess.refused()?.contains("only admins"));
 
     // The stock CLI sends none of the settings back that it does not know.
     lab.ok("m1", "swarm update --task-history-limit 3")?;
@@ -326,7 +327,7 @@ fn a_phone_signs_in_to_the_dashboard_and_only_reads() -> anyhow::Result<()> {
     })?;
     assert_eq!(written()?, before);
 
-    let web = "service create -d --name web --message <i>first</i> -e PASSWORD=hunter2 --mount src=rows,dst=/data --route web.test:80 --init";
+    let web = "service create -d --name web --message <i>first</i> -e PASSWORD=hunter2 --mount src=rows,dst=/data --route web.test:80 --init --constraint node.role==manager";
     let mut create = command(&binary(), &["-H", &lab.socket("m1")]);
     create.args(web.split(' ')).args([
         image::NAME,
@@ -341,7 +342,11 @@ fn a_phone_signs_in_to_the_dashboard_and_only_reads() -> anyhow::Result<()> {
         "--constraint node.labels.gpu==yes",
         &["true"],
     )?;
-    browser::run("hosted.js", &command(&binary(), &["-H", &lab.socket("m1")]))?;
+    // Chromium aborts its requests when the machine's addresses change, as other tests make them do.
+    let quiet = Namespace::open(format!("/proc/{}/ns/net", lab.daemon("w1")?).as_ref())?;
+    until_served(&lab, "w1", "https://web.test/", " 404")?;
+    let client = command(&binary(), &["-H", &lab.socket("m1")]);
+    quiet.enter(|| browser::run("hosted.js", &client))??;
 
     // The server comes back after its own end, and the proxy alone turns other subnets away.
     run("kill", &["-9", &server])?.ok()?;

@@ -67,6 +67,19 @@ pub(crate) fn event(caller: &Caller, event: &Event) -> Option<Event> {
     Some(shown)
 }
 
+/// A filter would reveal the authors that [`event`] hides.
+pub(crate) fn check_event_filters<'a>(
+    caller: &Caller,
+    mut labels: impl Iterator<Item = &'a str>,
+) -> Result<(), ApiError> {
+    match caller.personal_limits().is_some() && labels.any(|label| label.contains(AUTHOR)) {
+        true => Err(ApiError::invalid(
+            "only admins can filter events by their author",
+        )),
+        false => Ok(()),
+    }
+}
+
 pub(crate) fn task(caller: &Caller, store: &Store, service: ServiceId, spec: &mut TaskSpec) {
     if !sees_values_of(caller, store, service) {
         values::hide(values::of_task(spec));

@@ -238,6 +238,7 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
         )));
     }
     let filters = request.query.filters()?;
+    hide::check_event_filters(&request.caller, filters.get("label"))?;
     let mut events = context
         .engine
         .events()

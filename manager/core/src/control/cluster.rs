@@ -4,15 +4,16 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, NodeId, TaskId};
 use shoal_proto::object::Cluster;
+use shoal_proto::spec::Protocol;
 use shoal_proto::time::Timestamp;
 
 use super::root::aim_at;
 use super::{Planned, Reply, check_version, one};
 use crate::cluster::autolock;
 use crate::services::validate;
-use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::old::specs;
+use crate::store::{Store, host_ports, ingress_ports};
 
 pub(super) fn update(
     store: &Store,
@@ -37,6 +38,9 @@ pub(super) fn update(
     validate::cluster(spec)?;
     validate::check_route_nodes(&spec.routing.nodes, store)?;
     validate::check_dashboard(spec, store)?;
+    if spec.access.users_port != cluster.spec.access.users_port {
+        check_users_port(spec.access.users_port, store)?;
+    }
     specs::check_cluster(spec, store)?;
     crate::cluster::privileges::check_cluster(spec, store)?;
     crate::network::encryption::check_cluster(spec.encryption, store)?;
@@ -51,6 +55,10 @@ pub(super) fn update(
             .users
             .iter_mut()
             .for_each(|user| user.sessions.clear());
+        // The guard of a removed route would take the place of the dashboard's own.
+        if let Some(host) = &spec.access.dashboard_host {
+            updated.route_guards.remove(host);
+        }
     }
     if let Some(root) = root {
         aim_at(store, &mut updated.root_ca, root);
@@ -65,6 +73,21 @@ pub(super) fn update(
     updated.unlock_key = autolock::next_key(&cluster.unlock_key, spec, *rotate_unlock_key, ids);
     let id = cluster.id;
     Ok(one(Change::update(updated), Reply::Cluster(id)))
+}
+
+fn check_users_port(port: Option<u16>, store: &Store) -> Result<(), Failure> {
+    let Some(port) = port else { return Ok(()) };
+    let publisher = store.services().find(|service| {
+        let ports = &service.spec.endpoint.ports;
+        let mut all = ingress_ports(ports).chain(host_ports(ports));
+        all.any(|taken| taken == (Protocol::Tcp, port))
+    });
+    publisher.map_or(Ok(()), |service| {
+        Err(Failure::conflict(format!(
+            "users need a port of their own, but service {} publishes {port}",
+            service.spec.name
+        )))
+    })
 }
 
 /// Returns a change by which the managers refuse a removed node for as long as one of its certificates

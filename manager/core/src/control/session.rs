@@ -67,6 +67,12 @@ pub(super) fn change(
             let missing = format!("user {name} has no session {id}");
             take(&mut user.sessions, |one| one.id() == id, &missing)?;
         }
+        SessionChange::End(None) if user.sessions.is_empty() => {
+            return Ok(Planned {
+                changes: Vec::new(),
+                reply: Reply::Done,
+            });
+        }
         SessionChange::End(None) => user.sessions.clear(),
     }
     Ok(one(Change::update(cluster), Reply::Done))

@@ -123,6 +123,9 @@ pub(crate) fn cluster_ports(store: &Store) -> BTreeMap<(Protocol, u16), &'static
             "the port of the cluster's encrypted networks",
         );
     }
+    if let Some(port) = store.cluster().and_then(|one| one.spec.access.users_port) {
+        ports.insert((Protocol::Tcp, port), "the port of the cluster's users");
+    }
     for node in store.nodes() {
         let advertised = node.manager.as_ref().map(|member| member.addr.port());
         let listening = report(node).map(|host| host.cluster_port);

@@ -139,17 +139,25 @@ impl Remote {
             .context("cannot create a socket for ssh")?;
         let output = far.try_clone().context("cannot create a socket for ssh")?;
         let child = session::ssh()
-            .args(sharing)
-            .args(arguments)
+            .args(&sharing)
+            .args(&arguments)
             .stdin(Stdio::from(OwnedFd::from(far)))
             .stdout(Stdio::from(OwnedFd::from(output)))
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
             .context("cannot run ssh, which connections to ssh:// addresses need")?;
+        let exited = async move {
+            let (status, messages) = exited(child).await;
+            // A login keeps its groups, so a user who has joined the socket's group needs a new one.
+            if !sharing.is_empty() && messages.to_lowercase().contains("permission denied") {
+                sharing::end(&sharing, &arguments).await;
+            }
+            (status, messages)
+        };
         Ok(Channel {
             stream: UnixStream::from_std(near).context("cannot use the socket for ssh")?,
-            exited: Some(tokio::spawn(exited(child))),
+            exited: Some(tokio::spawn(exited)),
             greeting: Greeting::default(),
             unread: Bytes::new(),
         })

@@ -35,6 +35,15 @@ pub(super) async fn options(arguments: &[String]) -> Vec<String> {
     Vec::from_iter(options.into_iter().chain(OPTIONS).map(str::to_owned))
 }
 
+/// Lets a shared login end with its open connections. The next connection logs in again.
+pub(super) async fn end(options: &[String], arguments: &[String]) {
+    let mut ssh = session::ssh();
+    ssh.args(["-O", "stop"]).args(options).args(arguments);
+    let ended = ssh.stdin(Stdio::null()).kill_on_drop(true).output();
+    // The login may have ended already.
+    let _ = tokio::time::timeout(CONFIGURATION_LIMIT, ended).await;
+}
+
 async fn socket(arguments: &[String]) -> Option<PathBuf> {
     if std::env::var_os(VARIABLE).is_some_and(|value| value == "0") {
         return None;

@@ -1,4 +1,5 @@
 /** @import { Revision, Service, SpecChange } from "../../api/types" */
+import { isHosted } from "../../api/client.js";
 import { useResource } from "../../api/resource.js";
 import { outcome } from "../../model/health.js";
 import { authorName, difference } from "../../model/settings.js";
@@ -15,6 +16,7 @@ export function History({ service }) {
       rows: [...all].reverse(),
       whenEmpty: "No revisions.",
       identify: (revision) => revision.Number,
+      wideOnly: isHosted ? ["Action"] : [],
       columns: {
         Revision: (revision) => `#${revision.Number}`,
         Outcome: (revision) => annotated(badge(outcome(revision.Outcome)), revision.Message),

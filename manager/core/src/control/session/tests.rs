@@ -1,11 +1,11 @@
 use shoal_proto::control::ControlRequest;
 use shoal_proto::dashboard::SERVICE;
 use shoal_proto::object::User;
-use shoal_proto::route::parse_routes;
+use shoal_proto::route::{Guard, parse_routes};
 use shoal_proto::spec::ClusterSpec;
 
 use super::*;
-use crate::testing::{World, replicated};
+use crate::testing::{World, port, replicated};
 
 fn configure(world: &mut World, edit: impl FnOnce(&mut ClusterSpec)) -> Result<(), Failure> {
     let cluster = world.store.cluster().unwrap();
@@ -152,4 +152,35 @@ fn the_host_of_the_dashboard_serves_nothing_else() {
     configure(&mut world, |spec| spec.access.dashboard_host = None).unwrap();
     assert_eq!(Vec::from_iter(world.store.routed_hosts()), ["a.test"]);
     assert!(world.store.route_owner(SERVICE).is_none());
+}
+
+#[test]
+fn the_guard_of_a_former_route_does_not_replace_that_of_the_dashboard() {
+    let mut world = world();
+    let mut cluster = cluster_of(&world.store).unwrap();
+    let guard = Guard {
+        users: Some(Default::default()),
+        ..Guard::default()
+    };
+    let of_host = [("/".to_owned(), guard)].into();
+    cluster.route_guards.insert("a.test".to_owned(), of_host);
+    world.apply(&[Change::update(cluster)]);
+
+    serve(&mut world, "a.test").unwrap();
+    assert_eq!(world.store.admins_guards("a.test").count(), 0);
+}
+
+#[test]
+fn the_port_of_users_is_never_published() {
+    let mut world = world();
+    let open = |world: &mut World, port| configure(world, |one| one.access.users_port = Some(port));
+    let publish = |world: &mut World, number| {
+        let mut spec = Box::new(replicated(&format!("on{number}"), 1));
+        spec.endpoint.ports = vec![port(number, 80)];
+        world.request(ControlRequest::CreateService(spec)).map(drop)
+    };
+    publish(&mut world, 8080).unwrap();
+    assert!(open(&mut world, 8080).is_err());
+    open(&mut world, 8443).unwrap();
+    assert!(publish(&mut world, 8443).is_err());
 }

@@ -37,11 +37,12 @@ pub fn attribute(store: &Store, changes: &mut [Change], author: &str, note: &Not
                 attribute_service(store, Arc::make_mut(service), author, note, now);
             }
             Object::Stack(stack) => {
+                let stored = store.stack_by_name(&stack.name);
                 let revision = &mut Arc::make_mut(stack).revision;
                 author.clone_into(&mut revision.author);
                 revision.note.claim.clone_from(&note.claim);
                 // An unchanged stack is deployed again under its revision, whose message still holds.
-                if !note.message.is_empty() {
+                if stored.is_none_or(|old| old.revision.number != revision.number) {
                     revision.note.message.clone_from(&note.message);
                 }
             }
