@@ -1,5 +1,6 @@
-//! Creates devices and pipes.
+//! Creates devices and pipes, and reads the numbers of devices.
 
+use std::fs::Metadata;
 use std::io;
 use std::path::Path;
 
@@ -16,6 +17,18 @@ pub fn create(
 
     let device = makedev(major, minor);
     Ok(mknodat(CWD, path, kind, Mode::from_raw_mode(mode), device)?)
+}
+
+#[cfg(target_os = "linux")]
+pub fn numbers(device: &Metadata) -> (u32, u32) {
+    let number = std::os::unix::fs::MetadataExt::rdev(device);
+    (rustix::fs::major(number), rustix::fs::minor(number))
+}
+
+/// This system's numbers would mean other devices in a container.
+#[cfg(not(target_os = "linux"))]
+pub const fn numbers(_: &Metadata) -> (u32, u32) {
+    (0, 0)
 }
 
 /// Linux's numbers mean other devices here, so the file is left out.

@@ -126,9 +126,8 @@ impl Walk<'_> {
             stat.linkname = target.into_os_string().into_vec().into();
         }
         if kind.is_block_device() || kind.is_char_device() {
-            let device = metadata.rdev();
-            stat.devmajor = rustix::fs::major(device).into();
-            stat.devminor = rustix::fs::minor(device).into();
+            let (major, minor) = crate::special_file::numbers(metadata);
+            (stat.devmajor, stat.devminor) = (major.into(), minor.into());
         }
         if kind.is_dir() {
             return Ok(stat);

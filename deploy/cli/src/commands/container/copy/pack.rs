@@ -128,8 +128,9 @@ fn add(
     if let Some(kind) = special(metadata.file_type()) {
         // The library would store it under its local path.
         let mut header = header(&metadata, kind);
-        header.set_device_major(rustix::fs::major(metadata.rdev()))?;
-        header.set_device_minor(rustix::fs::minor(metadata.rdev()))?;
+        let (major, minor) = shoal_build_client::special_file::numbers(&metadata);
+        header.set_device_major(major)?;
+        header.set_device_minor(minor)?;
         return archive
             .append_data(&mut header, name, io::empty())
             .map_err(with_path);
