@@ -203,7 +203,7 @@ async function restartsAService(page) {
   assert.notEqual(task(), before);
 
   await visit(page, "services/db/history");
-  await see(page.getByRole("row", { name: "Restart" }), "unix:0");
+  await see(page.getByRole("row", { name: "Restart" }), "(claimed)");
   await see(page.getByRole("insertion"), "shelf");
 }
 

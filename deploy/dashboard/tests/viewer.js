@@ -40,7 +40,7 @@ await withDashboard(async ({ nextLink, open }) => {
 
   await visit(page, "services/web/history");
   await see(card(page, "Revisions"), /^Hidden$/);
-  assert.doesNotMatch(await card(page, "Revisions").innerText(), /unix:0/);
+  assert.doesNotMatch(await card(page, "Revisions").innerText(), /unix:0|claimed/);
 
   await visit(page, "services/report");
   await press(page, "Run now");

@@ -72,9 +72,15 @@ fn the_install_page_names_the_packages_of_the_quickstart() -> anyhow::Result<()>
     ];
 
     let documented = arguments(&read("docs/learn/install.md")?, "apt install ")?;
-    for package in arguments(&read("quickstart")?, "need ")? {
+    let quickstart = read("quickstart")?;
+    let needs = quickstart
+        .lines()
+        .filter_map(|line| line.strip_prefix("  need "));
+    let packages = Vec::from_iter(needs.flat_map(str::split_whitespace));
+    ensure!(packages.contains(&"gcc"));
+    for package in packages {
         ensure!(
-            documented.contains(&package) || LAB_ONLY.contains(&package.as_str()),
+            documented.iter().any(|one| one == package) || LAB_ONLY.contains(&package),
             "the first `apt install` of install.md lacks {package}"
         );
     }

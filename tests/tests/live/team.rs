@@ -177,6 +177,12 @@ fn a_laptop_without_rust_gets_from_a_download_to_https_on_three_servers() -> any
             .contains("have this release already")
     );
 
+    // A shared login must not keep a user from its new group.
+    let as_bob = "shoal -H ssh://bob@m1 node ls";
+    laptop.run(as_bob)?.refused()?;
+    machines.on("m1", "gpasswd --add bob shoal")?.ok()?;
+    laptop.ok(as_bob)?;
+
     // From here on, the servers refuse each further login.
     laptop.ok("shoal node ls")?;
     for host in &machines.names {

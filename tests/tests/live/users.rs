@@ -121,7 +121,7 @@ fn a_manager_without_a_listener_names_the_option() -> anyhow::Result<()> {
     let lab = Lab::up("users-off", 1, 0)?;
 
     let created = lab.own_cli("m1", "user create ann --role viewer -o -")?;
-    fails_with(created, "--users-addr")?;
+    fails_with(created, "--users-port")?;
     assert_eq!(lab.own_cli("m1", "user ls -q")?.ok()?, "");
     lab.down()
 }
