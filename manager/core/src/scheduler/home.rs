@@ -13,6 +13,7 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Task, Volume};
 use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::moving::{self, Verdict};
@@ -143,7 +144,15 @@ pub(super) fn claims(
                 LOST_NODE_WAIT.as_secs()
             )
         }
-        (Some(_), None) => return false,
+        (Some(_), None) => {
+            let Some(index) = node_of_sibling(&draft.store, cluster, task, home.node) else {
+                return false;
+            };
+            match cluster.returning_to(index, |cluster| place(draft, cluster, index, needs, task)) {
+                Ok(()) => return true,
+                Err(why) => format!("it follows the job's other tasks, but {why}"),
+            }
+        }
         (Some(_), Some(volume)) => match failover(&draft.store, &volume, draft.now) {
             Ok(changes) => {
                 changes.into_iter().for_each(|change| draft.push(change));
@@ -159,6 +168,21 @@ pub(super) fn claims(
         &format!("waiting for {}: {reason}; {outlook}", home.data),
     );
     true
+}
+
+/// The tasks of a job share their volumes. If several leave at once, the first one chooses the node for all.
+fn node_of_sibling(store: &Store, cluster: &Cluster, task: &Task, home: NodeId) -> Option<usize> {
+    let spec = &store.service(task.service_id)?.spec;
+    if !spec.mode.is_job() || !spec.is_single() {
+        return None;
+    }
+    store.tasks_of_service(task.service_id).find_map(|other| {
+        let node = other.node_id.filter(|node| *node != home)?;
+        let is_live =
+            other.desired_state <= TaskState::Running && !other.status.state.is_terminal();
+        (is_live && other.slot != task.slot && store.takes_tasks(node))
+            .then(|| cluster.index_of(node))?
+    })
 }
 
 /// Returns a volume of the task that is out of reach, and has a standby copy. Such a task never starts empty.

@@ -85,6 +85,23 @@ fn all_tasks_of_a_job_share_one_new_volume() {
 }
 
 #[test]
+fn the_tasks_of_a_job_leave_a_removed_node_for_the_same_node() {
+    let mut site = Site::new(2);
+    let job = site.start(with_affinity(backup(2), VolumeAffinity::Preferred));
+    assert_eq!(site.place(job), "n2 n2");
+    site.world.add_node(3);
+    site.world.add_node(4);
+    site.remove_node(2);
+    let again = ControlRequest::RunJob {
+        id: job,
+        replace: true,
+    };
+    site.world.request(again).unwrap();
+    let places = site.place(job);
+    assert!(["n3 n3", "n4 n4"].contains(&places.as_str()), "{places}");
+}
+
+#[test]
 fn services_meet_where_a_later_member_of_their_stack_needs_both_volumes() {
     let mut site = Site::new(3);
     let mut both = member(pinned(mounting(single("both"), &["files"]), 1));
