@@ -59,8 +59,12 @@ pub(super) fn judge(
     let other = Reason::of_absence(store, node.id)
         .or_else(|| volumes.iter().find_map(|volume| Reason::of_copy(volume)));
     // A failed move must not leave the tasks down that it has stopped.
+    let is_down = || {
+        let mut slot = store.tasks_of_slot(task.service_id, task.slot);
+        !slot.any(|other| other.is_serving())
+    };
     let is_allowed = all_match(&task.spec.placement.constraints, node)
-        || setback(first).is_some_and(|last| last.stops > 0);
+        || setback(first).is_some_and(|last| last.stops > 0) && is_down();
     if other.is_some() || is_allowed && may_go_back(store, task, volumes, now) {
         return Some(Verdict::Return(other));
     }

@@ -96,3 +96,16 @@ fn preferred_takes_its_data_along_when_a_new_constraint_allows_that() {
     pin_to_n2(&mut site);
     assert_eq!(site.after(0), "n2");
 }
+
+#[test]
+fn a_failed_move_lets_no_later_update_ignore_its_constraints() {
+    let mut site = Site::new();
+    site.disks().link = Link::FailsInLastPass;
+    pin_to_n2(&mut site);
+    assert_eq!(site.after(0), "n1");
+    let task = site.world.running(site.db)[0].id;
+    site.world
+        .update(site.db, |db| constrain(db, "node.hostname==none"));
+    assert_eq!(site.after(60), "n1");
+    assert_eq!(site.world.running(site.db)[0].id, task);
+}
