@@ -292,3 +292,21 @@ fn level_3_copies_old_tasks_instead_of_storing_a_spec() {
     assert_eq!(web.state(), "paused 1 1 1");
     assert_eq!(web.world.service(id).proven, None);
 }
+
+#[test]
+fn a_task_that_ends_beside_a_blocked_rollback_gets_no_second_successor() {
+    let mut spec = spec(1, UpdateOrder::StopFirst);
+    spec.update.as_mut().unwrap().monitor = Duration::from_secs(1000);
+    let mut web = Web::crowded(spec, 0);
+    web.world.update(web.id, |spec| image(spec, "web:2"));
+    web.after(1);
+    web.world
+        .change_node(1, |node| node.spec.availability = Availability::Pause);
+    web.steer(Steering::RollBackTo(1));
+    web.after(1);
+
+    let task = web.world.running(web.id)[0].id;
+    web.world.report(task, TaskState::Failed);
+    web.world.plan();
+    assert_eq!(web.world.runnable(web.id).len(), 1);
+}

@@ -73,6 +73,13 @@ fn stop<'a>(tasks: impl Iterator<Item = &'a Arc<Task>>) -> Option<Step<'a>> {
     (!tasks.is_empty()).then_some(Step::Stop(tasks))
 }
 
+/// Returns whether the tasks of the current spec equal those of the proven one.
+fn has_proven_spec(service: &Service) -> bool {
+    service.proven.as_ref().is_some_and(|proven| {
+        proven.spec.task == service.spec.task && proven.spec.endpoint == service.spec.endpoint
+    })
+}
+
 /// Returns whether a task has terminated, or has lost its node.
 pub(super) fn is_out(store: &Store, task: &Task, now: Timestamp) -> bool {
     task.status.state.is_terminal() || is_lost(store, task, now)
@@ -303,6 +310,10 @@ impl Rules<'_> {
             task.spec_version == service.spec_version && (task.by_update || is_canary);
         let by_update = match source {
             Source::Current if has_blocked_successor => return Replacement::None,
+            // The blocked successor of a rollback has the proven spec already.
+            Source::Proven if has_blocked_successor && has_proven_spec(service) => {
+                return Replacement::None;
+            }
             Source::Current if is_running && slot.old.contains(&task) => {
                 return Replacement::Update;
             }
