@@ -18,6 +18,7 @@ await withBrowser(flags, async (open) => {
   const page = await open(link);
   await page.setViewportSize({ width: 375, height: 740 });
   await press(page, "Sign in");
+  await see(card(page, "Traffic"), "web");
   await see(page.getByRole("main"), "shoal.test");
   assert.doesNotMatch(page.url(), /code=/);
   await press(preview, "Sign in");
@@ -27,7 +28,6 @@ await withBrowser(flags, async (open) => {
   const traits = cookies.map((one) => [one.name, one.secure, one.httpOnly, one.sameSite]);
   assert.deepEqual(traits, [["__Host-shoal", true, true, "Strict"]]);
 
-  await see(card(page, "Traffic"), "web");
   await see(card(page, "Last backups"), "Never");
   await onlyReads(page);
   await savesARangeOfTheLog(page);
