@@ -291,6 +291,7 @@ impl<E: Executor> Agent<E> {
                 info.is_removed = is_removed;
             });
             if had_session {
+                worker.lose_session();
                 self.handle.local.roster.lock().since = (self.options.clock.now(), Instant::now());
                 retry.reset();
                 failed.clear();

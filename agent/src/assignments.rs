@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner};
+use shoal_proto::assignment::{
+    AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
+};
 use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId, VolumeId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
 use shoal_proto::route::{CertificateRecord, ProxyRecord, RouteRecord};
+use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::VolumeRecord;
 
 use crate::contents::Contents;
@@ -29,6 +32,32 @@ pub struct NetworkView {
     pub certificates: Vec<Arc<CertificateRecord>>,
     /// Whether this state comes from a disk that stores no keys. `certificates` and the key of the hop are then missing.
     pub lacks_keys: bool,
+}
+
+impl NetworkView {
+    fn set_serving(&mut self, task: &Task, serving: bool) {
+        let owner = EndpointOwner::Task(task.id);
+        for attachment in &task.networks {
+            let Some(network) = self.networks.get_mut(&attachment.network) else {
+                continue;
+            };
+            if let Some(endpoint) = network.endpoints.get_mut(&owner) {
+                if endpoint.serving != serving {
+                    Arc::make_mut(endpoint).serving = serving;
+                }
+            } else if let (true, Some(addr), Some(node)) = (serving, attachment.addr, task.node_id)
+            {
+                // The managers send the endpoint on the routing mesh only when the task runs.
+                let endpoint = EndpointRecord {
+                    service: Some(task.service_id),
+                    name: task.name(),
+                    serving,
+                    ..EndpointRecord::new(attachment.network, owner, addr.addr(), node)
+                };
+                network.endpoints.insert(owner, Arc::new(endpoint));
+            }
+        }
+    }
 }
 
 /// Changes that one message made to the assignment set.
@@ -90,8 +119,10 @@ pub struct Assignments {
     pub(crate) keeps_missing: bool,
     /// See [`NetworkView::lacks_keys`].
     pub(crate) lacks_keys: bool,
-    /// Tasks of this node that cannot answer, whatever the managers have said.
-    out_of_service: BTreeSet<TaskId>,
+    /// Whether a task of this node can answer. A refusal always counts, a consent only while `is_alone`.
+    answers: BTreeMap<TaskId, bool>,
+    /// Whether the session has ended since the last message.
+    is_alone: bool,
 }
 
 impl Assignments {
@@ -117,6 +148,7 @@ impl Assignments {
 
         self.version = self.version.max(message.version);
         self.sequence = message.sequence;
+        self.is_alone = false;
         let mut changed = Changed {
             complete: message.complete,
             is_urgent: message.complete,
@@ -196,12 +228,19 @@ impl Assignments {
         self.items.insert(key, item);
     }
 
-    /// Returns whether this is a change.
-    pub(crate) fn set_out_of_service(&mut self, task: TaskId, is_out: bool) -> bool {
-        match is_out {
-            true => self.out_of_service.insert(task),
-            false => self.out_of_service.remove(&task),
-        }
+    /// `None` leaves the decision to the managers. Returns whether the view of the networks may have changed.
+    pub(crate) fn set_answers(&mut self, task: TaskId, answers: Option<bool>) -> bool {
+        let before = match answers {
+            Some(answers) => self.answers.insert(task, answers),
+            None => self.answers.remove(&task),
+        };
+        before != answers && (self.is_alone || [before, answers].contains(&Some(false)))
+    }
+
+    /// No manager will put the tasks into service that have just started. Returns whether the view of the networks
+    /// may have changed.
+    pub(crate) fn lose_session(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_alone, true) && !self.answers.is_empty()
     }
 
     pub(crate) fn into_items(self) -> Vec<AssignmentItem> {
@@ -293,14 +332,12 @@ impl Assignments {
             }
         }
 
-        for task in self.out_of_service.iter().filter_map(|id| self.task(*id)) {
-            let owner = EndpointOwner::Task(task.id);
-            for attachment in &task.networks {
-                if let Some(network) = view.networks.get_mut(&attachment.network)
-                    && let Some(endpoint) = network.endpoints.get_mut(&owner)
-                {
-                    Arc::make_mut(endpoint).serving = false;
-                }
+        for (id, answers) in &self.answers {
+            let counts = |task: &&Arc<Task>| {
+                !answers || self.is_alone && task.desired_state == TaskState::Running
+            };
+            if let Some(task) = self.task(*id).filter(counts) {
+                view.set_serving(task, *answers);
             }
         }
         view
@@ -309,6 +346,10 @@ impl Assignments {
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::assignment::NetworkRecord;
+    use shoal_proto::id::NodeId;
+    use shoal_proto::object::NetworkAttachment;
+
     use super::*;
 
     fn task(bits: u128, slot: u64) -> AssignmentItem {
@@ -387,6 +428,62 @@ mod tests {
             set.task(TaskId::from_bits(1)).map(|task| task.slot),
             Some(9)
         );
+    }
+
+    #[test]
+    fn a_task_that_starts_as_the_session_ends_gets_traffic() {
+        let [overlay, mesh] = [1, 2].map(NetworkId::from_bits);
+        let (id, node) = (TaskId::from_bits(1), NodeId::from_bits(1));
+        let attach = |network| NetworkAttachment {
+            network,
+            addr: "10.0.0.2/24".parse().ok(),
+            aliases: Vec::new(),
+        };
+        let task = |desired_state| {
+            AssignmentItem::Task(Arc::new(Task {
+                id,
+                desired_state,
+                node_id: Some(node),
+                networks: vec![attach(overlay), attach(mesh)],
+                ..Task::default()
+            }))
+        };
+        let network = |id| {
+            AssignmentItem::Network(NetworkRecord {
+                id,
+                ..NetworkRecord::default()
+            })
+        };
+        let endpoint =
+            EndpointRecord::new(overlay, EndpointOwner::Task(id), [10, 0, 0, 2].into(), node);
+        let serving = |set: &Assignments| {
+            let networks = set.network_view().networks.into_values();
+            networks
+                .filter(|one| one.endpoints.values().any(|endpoint| endpoint.serving))
+                .count()
+        };
+
+        let mut set = Assignments::default();
+        assert!(!set.lose_session(), "an empty view would remove networks");
+        let items = vec![
+            task(TaskState::Running),
+            network(overlay),
+            network(mesh),
+            AssignmentItem::Endpoint(endpoint),
+        ];
+        set.apply(message(true, 1, items, vec![])).expect("whole");
+        assert!(!set.set_answers(id, Some(true)));
+        assert_eq!(serving(&set), 0, "the managers decide");
+        assert!(set.lose_session());
+        assert_eq!(serving(&set), 2);
+        assert!(set.set_answers(id, Some(false)));
+        assert_eq!(serving(&set), 0);
+
+        set.set_answers(id, Some(true));
+        let stop = message(false, 2, vec![task(TaskState::Shutdown)], vec![]);
+        set.apply(stop).expect("next");
+        set.lose_session();
+        assert_eq!(serving(&set), 0, "it waits out its stop delay");
     }
 
     #[test]

@@ -106,8 +106,8 @@ pub(crate) struct Actor<C> {
     is_outdated: bool,
     /// `None` until the task has run.
     run: Option<Run>,
-    /// The last entry in the roster, and whether the task was out of service then.
-    published: Option<(Standing, bool)>,
+    /// The last entry in the roster, and whether the task could answer then.
+    published: Option<(Standing, Option<bool>)>,
     shared: Shared,
 }
 
@@ -414,12 +414,13 @@ impl<C: Controller> Actor<C> {
         let id = self.task.id;
         let local = Arc::clone(&self.shared.local);
         let before = self.published.take();
-        let was_out = before.as_ref().map(|(_, is_out)| *is_out);
+        let answered = before.as_ref().map(|(_, answers)| *answers);
         let is_out = match self.life.state.is_terminal() {
-            true => was_out == Some(true) || !self.shared.session.borrow().connected,
+            true => answered == Some(Some(false)) || !self.shared.session.borrow().connected,
             false => self.is_out_of_service() || self.life.is_unhealthy(),
         };
-        if was_out != Some(is_out) && local.assignments.lock().set_out_of_service(id, is_out) {
+        let answers = (is_out || self.life.state == TaskState::Running).then_some(!is_out);
+        if answered != Some(answers) && local.assignments.lock().set_answers(id, answers) {
             self.shared
                 .wanted_networks
                 .send_modify(|latest| *latest += 1);
@@ -437,7 +438,7 @@ impl<C: Controller> Actor<C> {
         if life.state.is_terminal() || life.has_completed() || life.next() == Operation::Delay {
             Box::pin(local.unmark(id)).await;
         }
-        self.published = Some((standing, is_out));
+        self.published = Some((standing, answers));
         if is_news {
             self.report();
         }
@@ -489,7 +490,7 @@ impl<C: Controller> Actor<C> {
         let id = self.task.id;
         let local = &self.shared.local;
         local.roster.lock().tasks.remove(&id);
-        local.assignments.lock().set_out_of_service(id, false);
+        local.assignments.lock().set_answers(id, None);
         local.unmark(id).await;
         local.reporter.forget(id);
 

@@ -113,6 +113,13 @@ impl<E: Executor> Worker<E> {
         std::mem::replace(&mut self.local.assignments.lock().keeps_missing, keeps)
     }
 
+    pub(crate) fn lose_session(&self) {
+        if self.local.assignments.lock().lose_session() {
+            let wanted = &self.shared.wanted_networks;
+            wanted.send_modify(|latest| *latest += 1);
+        }
+    }
+
     /// Applies an assignment message: first volumes and networks, then the tasks that may need them. Does
     /// not wait for the engine.
     pub(crate) fn apply(&mut self, message: AssignmentSet) -> Result<(), Unusable> {
@@ -145,8 +152,9 @@ impl<E: Executor> Worker<E> {
             return;
         };
         assignments.lacks_keys = !boot.has_secrets;
+        assignments.lose_session();
         for task in &boot.stopped {
-            assignments.set_out_of_service(*task, true);
+            assignments.set_answers(*task, Some(false));
         }
 
         let standings = Vec::from_iter(assignments.tasks().map(|task| {

@@ -128,7 +128,7 @@ async fn a_restarted_task_is_out_of_service_until_it_listens() {
     *bench.engine.listens_at.lock() = Some(Instant::now() + Duration::from_secs(15));
     let is_out = || {
         let mut assignments = bench.worker.local.assignments.lock().clone();
-        assignments.set_out_of_service(ONE, false)
+        assignments.set_answers(ONE, Some(true))
     };
 
     let status = bench.end(exit(1), 10).await.expect("a status");
