@@ -177,6 +177,12 @@ impl Life {
         self.revival.is_some()
     }
 
+    /// Returns whether the task runs, and does not merely deliver the last bytes of an exited container.
+    pub fn is_up(&self) -> bool {
+        let exit_code = self.container.as_ref().and_then(|one| one.exit_code);
+        self.state == TaskState::Running && exit_code.is_none()
+    }
+
     fn holds(&self, end: TaskState) -> bool {
         let is_replaced = match self.restart {
             RestartCondition::None => false,

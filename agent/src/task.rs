@@ -419,7 +419,7 @@ impl<C: Controller> Actor<C> {
             true => answered == Some(Some(false)) || !self.shared.session.borrow().connected,
             false => self.is_out_of_service() || self.life.is_unhealthy(),
         };
-        let answers = (is_out || self.life.state == TaskState::Running).then_some(!is_out);
+        let answers = (is_out || self.life.is_up()).then_some(!is_out);
         if answered != Some(answers) && local.assignments.lock().set_answers(id, answers) {
             self.shared
                 .wanted_networks
