@@ -26,7 +26,8 @@ async function signIn() {
 async function resume() {
   const target = new URL(location.href);
   const isRepeated = target.searchParams.has("resumed");
-  const response = await fetch("/about").catch(() => null);
+  // Only the daemon knows at once that a session has ended. Any other answer would lead back here in a loop.
+  const response = await fetch("/api/shoal/v1/whoami").catch(() => null);
   if (isRepeated || !response?.ok) return show(false);
 
   target.pathname = "/";
