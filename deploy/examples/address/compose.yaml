@@ -9,7 +9,7 @@ services:
     environment:
       ADDRESS: ${ADDRESS:?name the address that fails over}
       ROUTER_ID: ${ROUTER_ID:?choose a number from 1 to 255 that nothing else on this network uses for VRRP}
-      INTERFACE: ${INTERFACE:-eth0}
+      INTERFACE: ${INTERFACE:?name the interface that carries the address, as `ip address` shows it}
     deploy:
       mode: global
       # With 'swarm update --route-nodes', use its constraint here.

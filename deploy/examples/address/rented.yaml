@@ -6,6 +6,7 @@ services:
     environment:
       PEERS: ${PEERS:?list the own addresses of all nodes that may hold the address}
       PROVIDER_URL: ${PROVIDER_URL:?}
+      CLAIM_EVERY: ${CLAIM_EVERY:-60}
       NODE: "{{.Node.Hostname}}"
 
 configs:

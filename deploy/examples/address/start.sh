@@ -8,7 +8,7 @@ ip address del "$ADDRESS/32" dev "$INTERFACE" 2>/dev/null || true
 peers() {
   echo "unicast_peer {"
   for peer in $PEERS; do
-    ip -o address show dev "$INTERFACE" | grep -qF " $peer/" || echo "$peer"
+    ip -o address | grep -qF " $peer/" || echo "$peer"
   done
   echo "}"
 }
@@ -39,6 +39,11 @@ vrrp_instance site {
   $([ ! -e /claim.sh ] || echo 'notify_master "/bin/sh /claim.sh"')
 }
 END
+# A claim may fail, and a holder that outlasts a partition gets no new event while the provider follows the other one.
+[ ! -e /claim.sh ] || while sleep "$CLAIM_EVERY"; do
+  ! ip -o address | grep -qF " $ADDRESS/" || sh /claim.sh || true
+done &
+
 rm -f /tmp/*.pid
 exec keepalived --dont-fork --log-console --no-syslog --vrrp --use-file /tmp/keepalived.conf \
   --pid /tmp/main.pid --vrrp_pid /tmp/vrrp.pid
