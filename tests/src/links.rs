@@ -143,13 +143,19 @@ fn the_api_page_lists_every_route() {
     }
 }
 
-/// A comment in each row names live tests.
+/// A comment in each row names live tests or scenarios.
 #[test]
 fn a_test_stands_behind_each_failure_of_the_production_page() {
     let root = Path::new(ROOT);
     let page = read_to_string(root.join(MANUAL).join("operate/production.md")).unwrap();
-    let files = files_below(&root.join("tests/tests/live"), "rs");
-    let code = String::from_iter(files.iter().map(|file| read_to_string(file).unwrap()));
+    let folders = ["tests/tests/live", "manager/core/src/scenario"];
+    let files = folders.map(|folder| files_below(&root.join(folder), "rs"));
+    let code = String::from_iter(
+        files
+            .iter()
+            .flatten()
+            .map(|file| read_to_string(file).unwrap()),
+    );
 
     let (_, table) = page.split_once("|---|---|---|---|\n").unwrap();
     assert!(table.starts_with('|'));
