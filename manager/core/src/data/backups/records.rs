@@ -78,8 +78,11 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
         let runs = subject.runs(store).cloned();
         let mut runs = runs.unwrap_or_else(|| begun(former, &subject.target, now));
         runs.target.clone_from(&subject.target);
-        // A record that a leader with a fast clock has begun would hold the first run up.
+        // The times of a leader with a fast clock would hold the next run up.
         runs.since = runs.since.min(now);
+        if let Some(failure) = &mut runs.failure {
+            failure.at = failure.at.min(now);
+        }
         runs.is_late = is_late(store, subject, &runs, now);
 
         let record = wanted.entry(service).or_insert_with(|| blank(service));

@@ -337,6 +337,20 @@ fn a_clock_that_was_slightly_ahead_does_not_delay_the_first_backup() {
 }
 
 #[test]
+fn a_clock_that_was_slightly_ahead_does_not_delay_a_retry() {
+    let mut spec = saved(single("db"));
+    spec.backup.schedule = Some("* * * * *".into());
+    let (mut site, _) = Site::protecting(spec);
+    let now = site.world.now;
+    site.wait(600);
+    site.finish(0, Some("the node does not answer"));
+    site.world.now = now;
+    site.review();
+    site.wait(30);
+    assert_eq!(site.due(), ["Backup db.1"]);
+}
+
+#[test]
 fn a_clock_that_was_ahead_does_not_prolong_the_rest_after_a_pause() {
     let mut spec = saved(single("db"));
     spec.backup.schedule = Some("* * * * *".into());
