@@ -104,11 +104,12 @@ impl Reserve {
     pub(crate) fn open(options: &EngineOptions) -> Self {
         let machine_bytes = stats::host_memory();
         let is_default = options.data_root.join(BY_DEFAULT).exists();
+        let usual = usual_bytes(machine_bytes, shortage::least_free_bytes());
         let bytes = match options.host_reserve {
             Some(HostReserve::Bytes(bytes)) => Some(bytes),
-            Some(HostReserve::Auto) => Some(usual_bytes(machine_bytes)),
+            Some(HostReserve::Auto) => Some(usual),
             Some(HostReserve::Off) => None,
-            None => is_default.then(|| usual_bytes(machine_bytes)),
+            None => is_default.then_some(usual),
         };
 
         // Without the file, all bounds count as those of others, which is the safe side.
@@ -149,9 +150,11 @@ impl Reserve {
     }
 }
 
-fn usual_bytes(machine_bytes: u64) -> u64 {
+/// The kernel keeps up to one and a half times `least_free` unused. On a small machine, it would take them from the
+/// cache that holds the host's programs, which then hardly run.
+fn usual_bytes(machine_bytes: u64, least_free: u64) -> u64 {
     let tenth = (machine_bytes / 10).clamp(128 * MIB, 1024 * MIB);
-    tenth.min(machine_bytes / 2)
+    (tenth + least_free * 3 / 2).min(machine_bytes / 2)
 }
 
 /// The host's share includes one shim for each container.
@@ -296,8 +299,9 @@ mod tests {
 
     #[test]
     fn the_host_keeps_a_tenth_within_bounds() {
-        let kept = [200, 512, 4000, 64_000].map(|mib| usual_bytes(mib * MIB) / MIB);
+        let kept = [200, 512, 4000, 64_000].map(|mib| usual_bytes(mib * MIB, 0) / MIB);
         assert_eq!(kept, [100, 128, 400, 1024]);
+        assert_eq!(usual_bytes(2000 * MIB, 44 * MIB), 266 * MIB);
         assert_eq!([1000, 4096, 30_000].map(process_limit), [500, 3096, 27_000]);
     }
 

@@ -105,6 +105,11 @@ fn machine_threads() -> Option<u64> {
     load.split(['/', ' ']).nth(4)?.parse().ok()
 }
 
+/// Returns the memory that the kernel keeps free at all times.
+pub(crate) fn least_free_bytes() -> u64 {
+    number("/proc/sys/vm/min_free_kbytes").map_or(0, |kibibytes: u64| kibibytes << 10)
+}
+
 /// Returns how many processes and threads the machine can have.
 pub(crate) fn most_threads() -> Option<u64> {
     let ids: u64 = number("/proc/sys/kernel/pid_max")?;
