@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use shoal_proto::object::Service;
+use shoal_proto::object::{Service, Task};
 
 use super::{settings, steered_event, story};
 use crate::report::diagnosis::{Kind, Severity};
 use crate::report::health::{Condition, TaskHealth};
+use crate::services::update::is_running;
 use crate::testing::World;
 
 fn check(world: &World, service: &Arc<Service>) {
@@ -37,6 +38,11 @@ fn check(world: &World, service: &Arc<Service>) {
         Condition::Canary => finds(Kind::Canary),
         Condition::UpdateHeld | Condition::UpdateFailed => finds(Kind::UpdatePaused),
         Condition::Updating => finds(Kind::Updating),
+        // With the failure action "continue", the update ends, and only its waiting task is left to explain.
+        Condition::UpdateStuck if !is_running(service) => troubles.iter().any(|one| {
+            let has_reason = |task: &Arc<Task>| task.status.error == rated.health.reason;
+            one.severity == Severity::Problem && one.tasks.iter().any(has_reason)
+        }),
         Condition::RollingBack | Condition::UpdateStuck => {
             finds(Kind::Updating) || finds(Kind::RolledBack)
         }
