@@ -63,7 +63,7 @@ fn is_victim(store: &Store, task: &Task) -> bool {
         && !store.tasks_of_service(service.id).any(takes_over)
 }
 
-/// Returns whether the plan that stopped `task` may have seen another level, or its node in another state.
+/// Returns whether the plan that stopped `task` may have seen another level, or it or its node in another state.
 fn has_changed(store: &Store, task: &Task) -> bool {
     let is_change = |event: &Event| match &event.before {
         Some(Object::Node(old)) => {
@@ -72,6 +72,10 @@ fn has_changed(store: &Store, task: &Task) -> bool {
                     || old.spec.availability == Availability::Drain)
         }
         Some(Object::Cluster(old)) => !Feature::BlockedUpdates.is_in(old.level),
+        // At a lower level, an update spares only the tasks that already run.
+        Some(Object::Task(old)) if old.id == task.id => {
+            !store.allows(Feature::BlockedUpdates) && old.status.state < TaskState::Running
+        }
         Some(Object::Service(old)) if old.id == task.service_id => {
             // The update itself is no excuse, but a plan for the spec before may arrive after it.
             let is_later = |new: &Object| matches!(new, Object::Service(new) if new.spec_version != old.spec_version);
