@@ -187,6 +187,16 @@ impl Run<'_> {
 
         let offer = self.make_point(source, vec![runner]).await?;
         let mut point = offer.point()?.clone();
+        // A task may already write to another copy, so this point would lack writes from before its time.
+        let present = nodes.manager.read().await;
+        let present = present.unwrap_or_else(|_| nodes.manager.local());
+        if let Some(volume) = subject.superseded(&present) {
+            return Err(Failure::conflict(format!(
+                "the volume {} was moved or replaced while its backup began",
+                volume.name
+            )));
+        }
+
         // An empty volume must not become the default of a restore, so its last backup stays the newest.
         let emptied = Vec::from_iter(
             self.contents

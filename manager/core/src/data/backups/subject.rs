@@ -199,6 +199,14 @@ impl Subject {
         }
     }
 
+    /// Returns a volume for which the cluster has chosen another copy since this subject was made.
+    pub fn superseded(&self, store: &Store) -> Option<&Arc<Volume>> {
+        self.volumes().iter().find(|planned| {
+            let present = store.volume(planned.id);
+            present.is_some_and(|present| present.epoch > planned.epoch)
+        })
+    }
+
     /// Returns the tasks of the service that mount the volumes.
     pub fn tasks(&self, store: &Store) -> Vec<TaskId> {
         let own = self.service.as_ref().map(|service| service.id);

@@ -15,7 +15,7 @@ use shoal_proto::time::Timestamp;
 use super::*;
 use crate::cluster::recovery::{self, Survivor};
 use crate::data::backups::retention::{Snapshot, expired};
-use crate::data::backups::{due, restore, review, turns};
+use crate::data::backups::{Subject, due, restore, review, turns};
 use crate::report::trouble::{self, Kind};
 
 const HOUR: u64 = 3600;
@@ -396,6 +396,29 @@ fn a_promotion_takes_one_moment_for_all_volumes_and_sets_the_former_data_aside()
     site.open_points(2);
     assert_eq!(site.duties(1), [Duty::SetAside, Duty::SetAside]);
     assert_eq!(site.world.on_nodes(db), [(2, 1)].into());
+}
+
+#[test]
+fn a_promotion_supersedes_the_backup_that_was_planned_before_it() {
+    let (mut site, _) = Site::protecting(saved(copied(single("db"), 1)));
+    site.add_point(2, "rows", standby_of(1));
+    let plan = |site: &Site| Subject::all(&site.world.store).remove(0);
+    let before = plan(&site);
+    assert!(before.superseded(&site.world.store).is_none());
+
+    let id = site.rows(1).id;
+    site.order(BackupRequest::Promote {
+        id,
+        node: node(2),
+        at: Timestamp::from_seconds(1),
+    });
+    let found = before.superseded(&site.world.store);
+    assert_eq!(found.map(|volume| volume.id), Some(id));
+
+    site.open_points(2);
+    let after = plan(&site);
+    assert_eq!(after.node(), Some(node(2)));
+    assert!(after.superseded(&site.world.store).is_none());
 }
 
 #[test]
