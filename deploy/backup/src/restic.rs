@@ -61,6 +61,12 @@ impl Tail {
         self.0.drain(..self.0.len().saturating_sub(Self::BYTES));
     }
 
+    /// Returns the last line; `None` until its end has come.
+    fn whole_line(&self) -> Option<Cow<'_, str>> {
+        let mut lines = self.0.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n');
+        lines.next().map(String::from_utf8_lossy)
+    }
+
     /// Returns the last lines after a colon; nothing if there are none.
     pub(crate) fn after_colon(&self) -> String {
         let text = String::from_utf8_lossy(&self.0);
@@ -153,6 +159,29 @@ impl Exit {
     /// Returns standard error.
     pub(crate) fn messages(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.messages)
+    }
+
+    /// Takes a part of standard error. Fails if restic cannot succeed any more, because it may not end by itself.
+    fn take_messages(&mut self, bytes: &[u8], call: &Call<'_>) -> Result<(), Failure> {
+        if self.messages.len() < LONGEST_MESSAGES_BYTES {
+            self.messages.extend_from_slice(bytes);
+        }
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.errors.push(piece);
+            let line = self.errors.whole_line().unwrap_or_default();
+            if call.needs_bucket && line.contains("bucket does not exist") {
+                return Err(Failure::not_found("the bucket does not exist"));
+            }
+            // After it has given up an upload near the end of a run, restic 0.18 can wait for ever, and keeps its lock.
+            let is_upload = line.starts_with("Save(<data/") || line.starts_with("Save(<index/");
+            if is_upload && line.contains(">) failed: ") {
+                let reason = self.errors.after_colon();
+                return Err(Failure::unavailable(format!(
+                    "restic cannot write to the target{reason}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn take_line(&mut self, line: &str, counted: Option<&str>) {
@@ -288,13 +317,7 @@ async fn read(
     let mut pending = Vec::new();
     while let Some(frame) = output.next().await.transpose()? {
         if frame.output == OutputKind::Stderr {
-            exit.errors.push(&frame.data);
-            if exit.messages.len() < LONGEST_MESSAGES_BYTES {
-                exit.messages.extend_from_slice(&frame.data);
-            }
-            if call.needs_bucket && exit.has_said("bucket does not exist") {
-                return Err(Failure::not_found("the bucket does not exist"));
-            }
+            exit.take_messages(&frame.data, call)?;
             continue;
         }
         for piece in frame.data.split_inclusive(|byte| *byte == b'\n') {
@@ -454,6 +477,26 @@ mod tests {
         tail.push(b"Save(<data/1>) failed\nSave(<data/1>) failed\n");
         tail.push(b"{\"message_type\":\"exit_error\",\"message\":\"no space left\\nmain.run\"}\nmain.main\n\t/a.go:1\n");
         assert_eq!(tail.after_colon(), ": Save(<data/1>) failed; no space left");
+    }
+
+    #[test]
+    fn only_an_upload_that_restic_has_given_up_ends_the_call() {
+        let call = Call::of("backup");
+        let harmless = "Save(<data/45d5b9427b>) returned error, retrying after 1s: read failed: EOF\n\
+            Save(<lock/e495eea5cd>) failed: no space left on device\n";
+        let fatal = "Save(<data/45d5b9427b>) failed: no space left on device\n";
+        let later = "a later message\n".repeat(Tail::BYTES);
+
+        for frame_bytes in [1, 7, usize::MAX] {
+            let mut exit = Exit::default();
+            let mut take = |text: &str| {
+                let mut frames = text.as_bytes().chunks(frame_bytes);
+                frames.try_for_each(|frame| exit.take_messages(frame, &call))
+            };
+            take(harmless).unwrap();
+            let failure = take(&format!("{fatal}{later}")).unwrap_err();
+            assert!(failure.message.ends_with(fatal.trim_end()), "{failure}");
+        }
     }
 
     #[test]

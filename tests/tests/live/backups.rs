@@ -243,6 +243,37 @@ fn a_schedule_saves_the_output_of_a_command_and_its_failure_is_a_problem() -> an
 }
 
 #[test]
+fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
+    with_own_mounts("mount -t tmpfs -o size=1m none /mnt", || {
+        let lab = Lab::up("backup-last-upload", 1, 1)?;
+        // With one connection, the second of a small backup's two uploads always waits for the first.
+        let flags = lab.prepare_backups()? + " --option local.connections=1 --password-saved";
+        let add = format!("backup target add {flags} --without-state --node w1 shelf /mnt/shelf");
+        shoal(&lab, &add)?;
+        start_shop(&lab, "-l shoal.backup=shelf")?;
+        shoal(&lab, "backup run shop_db")?;
+
+        // Only the lock has room.
+        let fill = "cat /dev/zero >/mnt/filler; truncate -s -$(getconf PAGESIZE) /mnt/filler";
+        run("sh", &["-c", fill])?.ok()?;
+        inside(&lab, "shop_db", "echo orders >rows")?;
+        let (program, socket) = (binary(), lab.socket("m1"));
+        let words = ["60", &program, "-H", &socket, "backup", "run", "shop_db"];
+        let ended = run("timeout", &words)?;
+        ensure!(ended.code == 1, "{ended:?}");
+        contains(&(ended.err + &ended.out), &["no space left on device"])?;
+        until(30, "the problem is told, and no lock is left", || {
+            ensure!(fs::read_dir("/mnt/shelf/locks")?.next().is_none());
+            contains(&lab.own_cli("m1", "problems")?.out, &["backup:shop_db"])
+        })?;
+
+        fs::remove_file("/mnt/filler")?;
+        shoal(&lab, "backup run shop_db")?;
+        lab.down()
+    })
+}
+
+#[test]
 fn a_wrong_password_a_full_target_and_a_killed_run_leave_the_backups_whole() -> anyhow::Result<()> {
     with_own_mounts("mount -t tmpfs -o size=48m none /mnt", || {
         let lab = Lab::up("backup-faults", 1, 1)?;
