@@ -119,7 +119,8 @@ fn in_long_runs_a_restarted_worker_receives_more_assignments_than_fit_one_messag
     lab.service("m1", "large", &flags, &["sleep", "1000"])?;
     converged(&lab, "m1", "large", "1/1")?;
 
-    lab.shoal(&["kill", "w1"])?.ok()?;
+    // A clean stop first stores the assignments, whose encryption takes the debug build nearly the lab's whole patience.
+    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
     lab.shoal(&["start", "w1"])?.ok()?;
     lab.service("m1", "next", on_worker, &["sleep", "1000"])?;
     converged(&lab, "m1", "next", "1/1")?;
