@@ -17,7 +17,7 @@ mod service;
 use serde_json::Value;
 
 pub use lexer::{Piece, Unclosed, pieces};
-pub use service::{Include, render_for_service};
+pub use service::{Include, Missing, render_for_service};
 
 /// Key under which an object holds the labels for `.Label "key"`. If null is stored instead of
 /// labels, `.Label "key"` returns `key` itself. `{{json .}}` omits the labels under this key.

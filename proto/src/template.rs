@@ -2,52 +2,22 @@
 //! as in Swarm. Secrets and configs can be templates, too.
 //!
 //! ## Design notes
-//! Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These `Part`s have
-//! messages that list what exists. Other templates go to [`go_template`], and nodes of that release refuse them.
-//! These nodes also refuse files that are not UTF-8 (see [`bytes`]).
-//! A manager checks such a template with example values, so an error in another branch shows only in the task.
+//! [`go_template`] renders all templates. Most are *plain*: their actions only name values. These get errors that
+//! list what exists, and a missing label is empty in them, because no manager checks secrets and configs.
+//! A manager checks other templates with example values, so an error in another branch shows only in the task.
 
 mod bytes;
 mod values;
 
 use std::cell::Cell;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::go_template::{self, Include, Piece};
+use crate::go_template::{self, Include, Missing, Piece};
 use crate::spec::{ContainerSpec, Labels};
 
+use values::FIELDS;
 pub use values::Values;
-
-/// The value that replaces an action in a template.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Placeholder<'a> {
-    ServiceId,
-    ServiceName,
-    /// All labels of the service, in the format in which Go prints a map.
-    ServiceLabels,
-    /// One label of the service.
-    ServiceLabel {
-        name: &'a str,
-        /// Whether the label must exist. `.Service.Labels.name` requires it; `index` returns an
-        /// empty text without it.
-        required: bool,
-    },
-    NodeId,
-    NodeHostname,
-    NodeArchitecture,
-    NodeOs,
-    TaskId,
-    TaskName,
-    /// Slot of the task; for global services the id of the node.
-    TaskSlot,
-    /// A secret, config or variable of the container. Allowed only in secrets and configs.
-    Of {
-        source: Source,
-        /// Name of the variable, or target file of the secret or config in the container.
-        name: &'a str,
-    },
-}
 
 /// The kind of a value that only secrets and configs can include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,14 +28,6 @@ pub enum Source {
     Config,
     /// Value of an environment variable.
     Variable,
-}
-
-/// A part of a parsed template.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part<'a> {
-    /// Literal text.
-    Text(&'a str),
-    Value(Placeholder<'a>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -125,19 +87,12 @@ pub enum TemplateError {
     },
 }
 
+const LABELS: &str = ".Service.Labels";
+
 /// Largest number of characters that a message quotes from a template.
 const QUOTED_CHARACTERS: usize = 64;
 
 impl TemplateError {
-    /// Returns whether the template may be right for [`render`]. A single unknown word is not.
-    fn needs_language(&self) -> bool {
-        let is_word = |action: &str| {
-            let mut letters = action.chars();
-            letters.all(|letter| letter.is_alphanumeric() || letter == '.')
-        };
-        matches!(self, Self::Unknown { action, .. } if !is_word(action))
-    }
-
     /// Removes the text of the template from the error, because the text may be secret.
     #[must_use]
     pub fn without_text(self) -> Self {
@@ -173,76 +128,47 @@ impl TemplateError {
     }
 }
 
-/// Parses a template.
-fn parse(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
-    take_apart(text, placeholder)
-}
+/// Returns the labels that a plain template names as `.Service.Labels.NAME`; `None` if the template is not plain.
+/// Fails if a mistake precedes the first condition, loop or function.
+fn labels_if_plain(text: &str) -> Result<Option<Vec<&str>>, TemplateError> {
+    let is_in_field = |letter: char| letter.is_alphanumeric() || letter == '.';
+    let mut labels = Vec::new();
+    for piece in go_template::pieces(text).map_err(|_| TemplateError::Unclosed)? {
+        let Piece::Action { source, at } = piece else {
+            continue;
+        };
 
-/// Parses the contents of a secret or config. They can include others: `{{secret "key"}}`,
-/// `{{config "page"}}`, `{{env "HOME"}}`.
-fn parse_payload(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
-    take_apart(text, |action| {
-        of_another(action).or_else(|| placeholder(action))
-    })
-}
-
-fn take_apart<'a>(
-    text: &'a str,
-    placeholder: impl Fn(&'a str) -> Option<Placeholder<'a>>,
-) -> Result<Vec<Part<'a>>, TemplateError> {
-    let part = |piece| match piece {
-        Piece::Text(text) => Ok(Part::Text(text)),
-        Piece::Action { source: "", .. } => Err(TemplateError::Empty),
-        Piece::Action { source, at } => {
-            placeholder(source)
-                .map(Part::Value)
-                .ok_or_else(|| TemplateError::Unknown {
-                    action: source.to_owned(),
-                    at,
-                })
+        if let Some(name) = label(source) {
+            labels.push(name);
+        } else if source.is_empty() {
+            return Err(TemplateError::Empty);
+        } else if !names_value(source) {
+            let action = source.to_owned();
+            return match source.chars().all(is_in_field) {
+                true => Err(TemplateError::Unknown { action, at }),
+                false => Ok(None),
+            };
         }
-    };
-    let pieces = go_template::pieces(text).map_err(|_| TemplateError::Unclosed)?;
-    pieces.into_iter().map(part).collect()
-}
-
-fn placeholder(action: &str) -> Option<Placeholder<'_>> {
-    Some(match action {
-        ".Service.ID" => Placeholder::ServiceId,
-        ".Service.Name" => Placeholder::ServiceName,
-        ".Service.Labels" => Placeholder::ServiceLabels,
-        ".Node.ID" => Placeholder::NodeId,
-        ".Node.Hostname" => Placeholder::NodeHostname,
-        ".Node.Platform.Architecture" => Placeholder::NodeArchitecture,
-        ".Node.Platform.OS" => Placeholder::NodeOs,
-        ".Task.ID" => Placeholder::TaskId,
-        ".Task.Name" => Placeholder::TaskName,
-        ".Task.Slot" => Placeholder::TaskSlot,
-        other => return label(other),
-    })
-}
-
-fn label(action: &str) -> Option<Placeholder<'_>> {
-    if let Some(name) = action.strip_prefix(".Service.Labels.") {
-        let is_name = !name.is_empty()
-            && name
-                .chars()
-                .all(|letter| letter.is_alphanumeric() || letter == '_');
-        return is_name.then_some(Placeholder::ServiceLabel {
-            name,
-            required: true,
-        });
     }
+    Ok(Some(labels))
+}
 
-    let arguments = action
-        .strip_prefix("index")?
-        .trim_start()
-        .strip_prefix(".Service.Labels")?
-        .trim_start();
-    quoted(arguments).map(|name| Placeholder::ServiceLabel {
-        name,
-        required: false,
-    })
+fn label(action: &str) -> Option<&str> {
+    let is_in_name = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let name = action.strip_prefix(".Service.Labels.")?;
+    (!name.is_empty() && name.chars().all(is_in_name)).then_some(name)
+}
+
+/// Returns whether an action is a field, or looks up one name, as `secret "key"` does.
+fn names_value(action: &str) -> bool {
+    match Vec::from_iter(action.split_terminator(['"', '`']))[..] {
+        [field] => field == LABELS || FIELDS.iter().any(|(path, _)| *path == field),
+        [call, _name] => match call.strip_prefix("index") {
+            Some(map) => map.trim() == LABELS,
+            None => source_of(call.trim_end()).is_some(),
+        },
+        _ => false,
+    }
 }
 
 fn source_of(function: &str) -> Option<Source> {
@@ -254,47 +180,31 @@ fn source_of(function: &str) -> Option<Source> {
     }
 }
 
-fn of_another(action: &str) -> Option<Placeholder<'_>> {
-    let (function, argument) = action.split_once(char::is_whitespace)?;
-    let source = source_of(function)?;
-    quoted(argument.trim_start()).map(|name| Placeholder::Of { source, name })
-}
-
-/// Removes the quotes around a text. Escapes are not supported, because no name needs them.
-fn quoted(text: &str) -> Option<&str> {
-    let between = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-    between('"')
-        .or_else(|| between('`'))
-        .filter(|name| !name.contains(['"', '`', '\\']) && !name.contains("}}"))
-}
-
 /// Returns a secret, a config or a variable of the container by its name.
 type Find<'a> = &'a dyn Fn(Source, &str) -> Result<String, TemplateError>;
 
-/// Renders a template with conditions, loops or functions. `value` returns the fields. `find` is given for
-/// secrets and configs.
+/// Renders a template. Without `values`, the fields have examples. `find` is given for secrets and configs.
 fn render(
     text: &str,
     labels: &Labels,
-    value: impl Fn(Placeholder<'_>) -> String,
+    values: Option<&Values<'_>>,
     find: Option<Find<'_>>,
 ) -> Result<String, TemplateError> {
-    let mut data = json!({
-        "Service": {"ID": value(Placeholder::ServiceId), "Name": value(Placeholder::ServiceName)},
-        "Node": {
-            "ID": value(Placeholder::NodeId),
-            "Hostname": value(Placeholder::NodeHostname),
-            "Platform": {
-                "Architecture": value(Placeholder::NodeArchitecture),
-                "OS": value(Placeholder::NodeOs),
-            },
-        },
-        "Task": {
-            "ID": value(Placeholder::TaskId),
-            "Name": value(Placeholder::TaskName),
-            "Slot": value(Placeholder::TaskSlot),
-        },
-    });
+    if !text.contains("{{") {
+        return Ok(text.to_owned());
+    }
+    let when_missing = match labels_if_plain(text)? {
+        Some(_) => Missing::Empty,
+        None => Missing::Error,
+    };
+
+    let mut data = Value::Null;
+    for (path, value_of) in FIELDS {
+        let names = path.split('.').skip(1);
+        let field = names.fold(&mut data, |object, name| &mut object[name]);
+        // The example is as long as an id, which a template may slice.
+        *field = values.map_or_else(|| "1".repeat(25), value_of).into();
+    }
     if find.is_some() || names_service_labels(text) {
         data["Service"]["Labels"] = Value::from_iter(labels.clone());
     }
@@ -311,31 +221,18 @@ fn render(
         }
     });
     let include = include.as_ref().map(|include| include as Include<'_>);
-    go_template::render_for_service(text, &data, include)
+    go_template::render_for_service(text, &data, include, when_missing)
         .map_err(|reason| missing.take().unwrap_or(TemplateError::Failed { reason }))
 }
 
 /// Checks whether a template can be expanded for a service with these labels.
 pub fn check(text: &str, labels: &Labels) -> Result<(), TemplateError> {
-    let parts = match parse(text) {
-        // The example is as long as an id, which a template may slice.
-        Err(error) if error.needs_language() => {
-            return render(text, labels, |_| "1".repeat(25), None).map(drop);
-        }
-        parts => parts?,
-    };
-    let missing = parts.into_iter().find_map(|part| match part {
-        Part::Value(Placeholder::ServiceLabel {
-            name,
-            required: true,
-        }) if !labels.contains_key(name) => Some(name),
-        _ => None,
-    });
-    missing.map_or(Ok(()), |name| {
-        Err(TemplateError::NoSuchLabel {
-            name: name.to_owned(),
-        })
-    })
+    let named = labels_if_plain(text)?.unwrap_or_default();
+    if let Some(name) = named.into_iter().find(|name| !labels.contains_key(*name)) {
+        let name = name.to_owned();
+        return Err(TemplateError::NoSuchLabel { name });
+    }
+    render(text, labels, None, None).map(drop)
 }
 
 /// Returns the hostname, the environment variables and the mount settings of a container, which can
@@ -353,11 +250,6 @@ pub fn texts(container: &ContainerSpec) -> impl Iterator<Item = &String> {
         .chain(mounts)
 }
 
-/// Returns whether a template has conditions, loops or functions, which nodes of the first level refuse.
-pub fn uses_language(text: &str) -> bool {
-    parse_payload(text).is_err_and(|error| error.needs_language())
-}
-
 /// Returns whether a template of the container uses labels of its service.
 pub fn uses_service_labels(container: &ContainerSpec) -> bool {
     texts(container).any(|text| names_service_labels(text))
@@ -365,82 +257,15 @@ pub fn uses_service_labels(container: &ContainerSpec) -> bool {
 
 /// Returns whether the tasks of a service get its labels because of this template.
 fn names_service_labels(text: &str) -> bool {
-    text.contains(".Service.Labels")
+    text.contains(LABELS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn texts_are_taken_apart() {
-        let text = |text| Part::Text(text);
-        let value = Part::Value;
-        for (given, expected) in [
-            ("", vec![]),
-            ("plain", vec![text("plain")]),
-            ("a}b{c}}", vec![text("a}b{c}}")]),
-            (
-                "{{.Service.Name}}-{{ .Task.Slot }}!",
-                vec![
-                    value(Placeholder::ServiceName),
-                    text("-"),
-                    value(Placeholder::TaskSlot),
-                    text("!"),
-                ],
-            ),
-            (
-                "a {{- .Task.ID -}} b",
-                vec![text("a"), value(Placeholder::TaskId), text("b")],
-            ),
-            (
-                "a {{.Task.ID -}} b",
-                vec![text("a "), value(Placeholder::TaskId), text("b")],
-            ),
-            (
-                "{{index .Service.Labels \"a.b\"}}",
-                vec![value(Placeholder::ServiceLabel {
-                    name: "a.b",
-                    required: false,
-                })],
-            ),
-            (
-                "{{.Service.Labels.a}}",
-                vec![value(Placeholder::ServiceLabel {
-                    name: "a",
-                    required: true,
-                })],
-            ),
-        ] {
-            assert_eq!(parse(given), Ok(expected), "{given}");
-        }
-    }
-
-    #[test]
-    fn payloads_name_other_payloads() {
-        let of = |source, name| Part::Value(Placeholder::Of { source, name });
-        let text = "{{secret \"key\"}}:{{ config `page` }}{{env \"HOME\"}}{{.Task.ID}}";
-        let expected = [
-            of(Source::Secret, "key"),
-            Part::Text(":"),
-            of(Source::Config, "page"),
-            of(Source::Variable, "HOME"),
-            Part::Value(Placeholder::TaskId),
-        ];
-        assert_eq!(parse_payload(text).as_deref(), Ok(&expected[..]));
-        for text in [
-            "{{secret key}}",
-            "{{secret}}",
-            "{{file \"x\"}}",
-            "{{env \"a\" \"b\"}}",
-        ] {
-            assert!(parse_payload(text).is_err(), "{text}");
-        }
-
-        assert!(
-            parse("{{secret \"key\"}}").is_err(),
-            "elsewhere nobody sees secrets"
-        );
+    fn checked(text: &str) -> Result<(), TemplateError> {
+        check(text, &Labels::new())
     }
 
     #[test]
@@ -451,22 +276,22 @@ mod tests {
             "{{.Nothing}}",
             "{{.Task.ID",
             "{{ {{.Task.ID}}",
-            "{{index .Task \"x\"}}",
+            "{{.Node}}",
+            "{{secret \"key\"}}",
             "{{index .Service.Labels}}",
-            "{{index .Service.Labels \"a\" \"b\"}}",
             "{{.Task.ID .Task.Name}}",
             "{{Task.ID}}",
             "{{-.Task.ID-}}",
             "{{.Service.Labels.a.b}}",
             "{{.Service.Labels.}}",
         ] {
-            assert!(parse(text).is_err(), "{text}");
+            assert!(checked(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn messages_have_little_of_a_text_and_nothing_of_a_secret() {
-        let error = parse_payload("ab {{.Task.ID}} {{ hunter2 }}").expect_err("accepted");
+        let error = checked("ab {{.Task.ID}} {{ hunter2 }}").expect_err("accepted");
         assert_eq!(
             error,
             TemplateError::Unknown {
@@ -493,7 +318,7 @@ mod tests {
             file(&"ä".repeat(65)).shortened(),
             file(&format!("{}…", "ä".repeat(64)))
         );
-        let long = parse(&format!("{{{{{}}}}}", "x".repeat(100_000))).expect_err("accepted");
+        let long = checked(&format!("{{{{{}}}}}", "x".repeat(100_000))).expect_err("accepted");
         assert!(long.shortened().to_string().len() < 500);
     }
 

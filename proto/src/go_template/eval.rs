@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::ast::{Jump, Node, Operand, Pipeline};
 use super::functions;
-use super::service::Rules;
+use super::service::{Missing, Rules};
 
 /// `service` is given for the templates of services.
 pub(super) fn render(
@@ -263,8 +263,11 @@ impl State<'_> {
                     other => Err(format!("can't evaluate field {name} in {}", show(other))),
                 };
             };
-            if self.service.is_some() && !map.contains_key(name) {
-                return Err(format!("can't evaluate field {name}"));
+            if let Some(rules) = self.service.filter(|_| !map.contains_key(name)) {
+                return match rules.missing {
+                    Missing::Error => Err(format!("can't evaluate field {name}")),
+                    Missing::Empty => Ok(Value::from("")),
+                };
             }
             let found = map.get(name).or_else(|| {
                 map.iter()

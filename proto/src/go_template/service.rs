@@ -21,12 +21,20 @@ const INCLUDES: [&str; 3] = ["secret", "config", "env"];
 /// Returns the value of a call such as `secret "key"`, given the function and its argument.
 pub type Include<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
 
+/// The result of a field that the data lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Missing {
+    Error,
+    Empty,
+}
+
 /// Renders the template of a service. It has Go's functions and `join SEPARATOR TEXT…`; with `include` also
-/// `secret`, `config` and `env`. A missing field is an error.
+/// `secret`, `config` and `env`.
 pub fn render_for_service(
     text: &str,
     data: &Value,
     include: Option<Include<'_>>,
+    missing: Missing,
 ) -> Result<String, String> {
     let is_function: fn(&str) -> bool = match include {
         Some(_) => |name| is_plain(name) || INCLUDES.contains(&name),
@@ -35,6 +43,7 @@ pub fn render_for_service(
     let nodes = parser::parse(&lexer::tokens(text)?, is_function)?;
     let rules = Rules {
         include,
+        missing,
         left: Cell::new(WORK),
     };
     eval::render(&nodes, data, true, Some(&rules))
@@ -46,6 +55,7 @@ fn is_plain(name: &str) -> bool {
 
 pub(super) struct Rules<'a> {
     include: Option<Include<'a>>,
+    pub(super) missing: Missing,
     left: Cell<usize>,
 }
 
@@ -95,7 +105,7 @@ mod tests {
     fn render(text: &str) -> Result<String, String> {
         let data = json!({"Task": {"Slot": "1"}, "Labels": {"a": "x", "b": "y"}});
         let include = |_: &str, name: &str| Ok(if name == "A" { "set" } else { "" }.to_owned());
-        render_for_service(text, &data, Some(&include))
+        render_for_service(text, &data, Some(&include), Missing::Error)
     }
 
     #[test]
@@ -116,7 +126,9 @@ mod tests {
         for text in ["{{.Task.slot}}", "{{upper .Task.Slot}}", "{{env 1}}"] {
             assert!(render(text).is_err(), "{text}");
         }
-        assert!(render_for_service(r#"{{secret "key"}}"#, &json!({}), None).is_err());
+        assert!(
+            render_for_service(r#"{{secret "key"}}"#, &json!({}), None, Missing::Error).is_err()
+        );
     }
 
     #[test]

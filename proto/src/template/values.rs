@@ -1,14 +1,32 @@
 //! Replaces the placeholders in a task's specification by their values.
 
 use super::bytes::Carrier;
-use super::{Find, Part, Placeholder, Source, TemplateError};
+use super::{Find, Source, TemplateError};
 use crate::id::NodeId;
 use crate::object::Task;
-use crate::spec::Labels;
 
 /// Maximum length in bytes of a text whose placeholders have been replaced. This is also the
 /// maximum size of an object that a user sends.
 const LIMIT_BYTES: usize = 3 << 19;
+
+type ValueOf = fn(&Values<'_>) -> String;
+
+/// The fields of templates, apart from the labels.
+pub(super) const FIELDS: [(&str, ValueOf); 9] = [
+    (".Service.ID", |of| of.task.service_id.to_string()),
+    (".Service.Name", |of| of.task.service_name.to_string()),
+    (".Node.ID", |of| of.node_id.to_string()),
+    (".Node.Hostname", |of| of.node_hostname.into()),
+    (".Node.Platform.Architecture", |of| of.architecture.into()),
+    (".Node.Platform.OS", |of| of.os.into()),
+    (".Task.ID", |of| of.task.id.to_string()),
+    (".Task.Name", |of| of.task.name()),
+    (".Task.Slot", |of| match of.task.slot {
+        // A global task has no slot number. The node's id replaces the number, as in the task's name.
+        0 => of.node_id.to_string(),
+        slot => slot.to_string(),
+    }),
+];
 
 /// Task and node from which the values of placeholders are taken.
 #[derive(Debug, Clone)]
@@ -23,10 +41,7 @@ pub struct Values<'a> {
 impl Values<'_> {
     /// Replaces the placeholders in `text`.
     pub fn expand(&self, text: &str) -> Result<String, TemplateError> {
-        match super::parse(text) {
-            Err(error) if error.needs_language() => self.render(text, None),
-            parts => self.fill(parts?, |_, _| Ok(String::new())),
-        }
+        self.render(text, None)
     }
 
     /// Replaces the placeholders in a secret or config. `find` returns the values of placeholders
@@ -40,83 +55,18 @@ impl Values<'_> {
         let carrier = Carrier::default();
         let text = &carrier.text(payload);
         let find = |source, name: &str| find(source, name).map(|found| carrier.text(&found));
-        let filled = match super::parse_payload(text) {
-            Err(error) if error.needs_language() => self.render(text, Some(&find)),
-            parts => self.fill(parts?, find),
-        };
+        let filled = self.render(text, Some(&find));
         filled.map(|filled| carrier.bytes(filled))
     }
 
     fn render(&self, text: &str, find: Option<Find<'_>>) -> Result<String, TemplateError> {
         let labels = self.task.service_labels.clone().unwrap_or_default();
-        let filled = super::render(text, &labels, |field| self.value(field), find)?;
+        let filled = super::render(text, &labels, Some(self), find)?;
         if filled.len() > LIMIT_BYTES {
             return Err(TemplateError::TooLong { limit: LIMIT_BYTES });
         }
         Ok(filled)
     }
-
-    fn fill(
-        &self,
-        parts: Vec<Part<'_>>,
-        find: impl Fn(Source, &str) -> Result<String, TemplateError>,
-    ) -> Result<String, TemplateError> {
-        let mut filled = String::new();
-        for part in parts {
-            match part {
-                Part::Text(text) => filled.push_str(text),
-                Part::Value(Placeholder::Of { source, name }) => {
-                    filled.push_str(&find(source, name)?)
-                }
-                Part::Value(placeholder) => filled.push_str(&self.value(placeholder)),
-            }
-            // Check the length after each part, because a short text with many placeholders can
-            // become very long.
-            if filled.len() > LIMIT_BYTES {
-                return Err(TemplateError::TooLong { limit: LIMIT_BYTES });
-            }
-        }
-        Ok(filled)
-    }
-
-    fn value(&self, placeholder: Placeholder<'_>) -> String {
-        let task = self.task;
-        match placeholder {
-            Placeholder::ServiceId => task.service_id.to_string(),
-            Placeholder::ServiceName => task.service_name.to_string(),
-            Placeholder::ServiceLabels => as_go_prints(task.service_labels.as_deref()),
-            // The manager has checked that every required label exists.
-            Placeholder::ServiceLabel { name, .. } => task
-                .service_labels
-                .as_ref()
-                .and_then(|labels| labels.get(name))
-                .cloned()
-                .unwrap_or_default(),
-            Placeholder::NodeId => self.node_id.to_string(),
-            Placeholder::NodeHostname => self.node_hostname.to_owned(),
-            Placeholder::NodeArchitecture => self.architecture.to_owned(),
-            Placeholder::NodeOs => self.os.to_owned(),
-            Placeholder::TaskId => task.id.to_string(),
-            Placeholder::TaskName => task.name(),
-            // A global task has no slot number. The node's id replaces the number, as in the task's
-            // name.
-            Placeholder::TaskSlot if task.slot == 0 => self.node_id.to_string(),
-            Placeholder::TaskSlot => task.slot.to_string(),
-            // Never reached: `fill` itself replaces these placeholders, which only secrets and
-            // configs may contain.
-            Placeholder::Of { .. } => String::new(),
-        }
-    }
-}
-
-/// Formats labels as Go prints a map: `map[a:b c:d]`.
-fn as_go_prints(labels: Option<&Labels>) -> String {
-    let pairs: Vec<_> = labels
-        .into_iter()
-        .flatten()
-        .map(|(name, value)| format!("{name}:{value}"))
-        .collect();
-    format!("map[{}]", pairs.join(" "))
 }
 
 #[cfg(test)]
@@ -124,26 +74,35 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::spec::Labels;
 
-    #[test]
-    fn placeholders_are_replaced_and_errors_name_unknown_ones() {
+    fn task() -> Task {
         let labels = Labels::from([
             ("a.b".to_owned(), "dotted".to_owned()),
             ("tier".to_owned(), "front".to_owned()),
         ]);
-        let task = Task {
+        Task {
             service_name: "web".into(),
             slot: 3,
             service_labels: Some(Arc::new(labels)),
             ..Task::default()
-        };
-        let values = Values {
-            task: &task,
+        }
+    }
+
+    fn values(task: &Task) -> Values<'_> {
+        Values {
+            task,
             node_id: NodeId::from_bits(1),
             node_hostname: "m1",
             architecture: "x86_64",
             os: "linux",
-        };
+        }
+    }
+
+    #[test]
+    fn placeholders_are_replaced_and_errors_name_unknown_ones() {
+        let task = task();
+        let values = values(&task);
         let expand = |text| values.expand(text);
         assert_eq!(
             expand("{{.Service.Name}}-{{ .Task.Slot }}@{{.Node.Hostname}}!"),
@@ -168,9 +127,48 @@ mod tests {
             expand("{{.Nonsense}}").is_err_and(|error| error.to_string().contains("{{.Nonsense}}"))
         );
         assert!(expand("{{.Task.ID").is_err());
+    }
 
+    #[test]
+    fn plain_templates_have_all_forms_of_actions() {
+        let task = task();
+        let values = values(&task);
+        for (text, expected) in [
+            ("", ""),
+            ("a}b{c}}", "a}b{c}}"),
+            ("a {{.Task.Slot -}} b", "a 3b"),
+            ("{{index.Service.Labels`tier`}}", "front"),
+            (
+                "{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}",
+                "linux/x86_64",
+            ),
+        ] {
+            assert_eq!(values.expand(text).as_deref(), Ok(expected), "{text}");
+        }
+
+        // Only a plain template may name a missing label.
+        let name_itself = |_, name: &str| Ok(name.as_bytes().to_vec());
+        let plain = br#"{{secret "a|b"}}:{{ config `page` }}<{{.Service.Labels.gone}}>"#;
+        let filled = values.expand_payload(plain, name_itself);
+        assert_eq!(filled.unwrap(), b"a|b:page<>");
+        for text in [
+            "{{or .Service.Labels.gone 1}}",
+            "{{secret key}}",
+            "{{secret}}",
+            "{{file \"x\"}}",
+            "{{env \"a\" \"b\"}}",
+        ] {
+            let filled = values.expand_payload(text.as_bytes(), name_itself);
+            assert!(filled.is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn templates_have_conditions_and_keep_all_bytes() {
+        let task = task();
+        let values = values(&task);
         let role = r#"{{if eq .Task.Slot "3"}}{{.Service.Labels.tier}}{{end}}"#;
-        assert_eq!(expand(role), Ok("front".to_owned()));
+        assert_eq!(values.expand(role), Ok("front".to_owned()));
         let payload = br#"{{or (env "A") (secret "key")}}"#;
         let missing = || TemplateError::NoSuchFileInIt { kind: "secret" };
         let find = |source, _: &str| match source {

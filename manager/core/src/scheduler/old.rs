@@ -28,13 +28,11 @@ impl Release {
 
         let networks = task.networks.iter().map(|one| one.network);
         let is_encrypted = networks.clone().any(|id| tunnel_of(store, id).is_some());
-        let has_templates = store.has_newer_templates(container);
         let service = store.service(task.service_id);
         let is_routed = service.is_some_and(|service| !service.spec.routes.is_empty());
         let feature = networks
             .filter_map(|id| needed_feature(store.network(id)?))
             .chain(is_encrypted.then_some(Feature::Encryption))
-            .chain(has_templates.then_some(Feature::TemplateLanguage))
             .chain(is_routed.then_some(Feature::Routes))
             .chain(has_host_options.then_some(Feature::HostOptions))
             .chain(has_port_options.then_some(Feature::PortOptions))

@@ -1,4 +1,4 @@
-//! The fields and templates that release 0.1 (485eb5d) does not know.
+//! The fields that release 0.1 (485eb5d) does not know.
 //!
 //! ## Design notes
 //! Builds between release 485eb5d and the second level stored the fields of that level in any case. Their logs have to
@@ -6,10 +6,6 @@
 //! version an object gets. The entry that leaves the first level writes them again, so that all stores are equal.
 
 use shoal_proto::object::{Node, Service};
-use shoal_proto::spec::ContainerSpec;
-use shoal_proto::template;
-
-use crate::store::Store;
 
 /// Returns whether both versions of a node are equal for release 485eb5d.
 pub(in crate::store) fn is_same_node(old: &Node, new: &Node) -> bool {
@@ -37,26 +33,4 @@ pub(in crate::store) fn has_newer_fields(service: &Service) -> bool {
     let status = service.update_status.as_ref();
     specs.any(|spec| !spec.task.container.registry_auth.is_empty())
         || status.is_some_and(|status| !status.rollback_reason.is_empty())
-}
-
-impl Store {
-    /// Returns whether a container has a template that nodes of the first level refuse, in its settings or
-    /// in one of its files.
-    pub(crate) fn has_newer_templates(&self, container: &ContainerSpec) -> bool {
-        let secrets = container.secrets.iter().filter_map(|one| {
-            let spec = &self.secret(one.id)?.spec;
-            spec.is_template.then_some(&spec.data[..])
-        });
-        let configs = container.configs.iter().filter_map(|one| {
-            let spec = &self.config(one.id)?.spec;
-            spec.is_template.then_some(&spec.data[..])
-        });
-        let settings = template::texts(container).map(String::as_bytes);
-        let mut templates = settings.chain(secrets).chain(configs);
-        templates.any(|bytes| {
-            str::from_utf8(bytes)
-                .ok()
-                .is_none_or(template::uses_language)
-        })
-    }
 }

@@ -52,16 +52,6 @@ pub fn check_service(
     let stored = own.map(|own| &own.spec);
     let previous = own.and_then(|own| own.previous_spec.as_deref());
     settings(spec, &[stored, previous], store)?;
-    if !store.allows(Feature::TemplateLanguage)
-        && stored.is_none_or(|old| old.task != spec.task)
-        && store.has_newer_templates(&spec.task.container)
-    {
-        return Err(Failure::invalid(
-            "ContainerSpec: templates can have conditions, loops and functions only after all \
-             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
-             in UTF-8",
-        ));
-    }
     if store.allows(Feature::HostOptions) {
         return Ok(());
     }
