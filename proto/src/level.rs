@@ -5,6 +5,8 @@
 pub const FIRST_LEVEL: u32 = 1;
 /// The level of this release.
 pub const LEVEL: u32 = 5;
+/// The level of the previous release. No node works beside older ones.
+pub const OLDEST_LEVEL: u32 = 5;
 
 /// Returns the release of a node that supports the levels up to `level`; `None` for a later release than this one.
 /// Nodes report no release, and a held level could not store one.

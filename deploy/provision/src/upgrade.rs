@@ -1,7 +1,45 @@
 //! Plans `swarm upgrade`: the order of the nodes, and the verdict on the containers of an upgraded one.
 
+use shoal_api_types::Node;
+use shoal_proto::level::{OLDEST_LEVEL, release_of};
+
+use crate::name_of;
+
 /// The script that takes an upgrade back on one machine.
 pub const GUARD_SCRIPT: &str = include_str!("guard.sh");
+
+/// The cluster is more than one release behind, so its nodes would not work beside an upgraded one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{reason}: first upgrade all nodes to {previous} with the client of that release, including \
+     --finish. Or stop all nodes, and upgrade them together. No node was changed"
+)]
+pub struct TooOld {
+    reason: String,
+    previous: &'static str,
+}
+
+/// Checks that a cluster of this level can be upgraded node by node. A node without a level has had no session yet.
+pub fn check_levels(level: u32, nodes: &[Node]) -> Result<(), TooOld> {
+    let previous = release_of(OLDEST_LEVEL.into()).unwrap_or("the previous release");
+    let is_old = |node: &&Node| node.level.is_some_and(|level| level < OLDEST_LEVEL);
+    let names = Vec::from_iter(nodes.iter().filter(is_old).map(name_of)).join(", ");
+
+    let mut reasons = Vec::new();
+    if level < OLDEST_LEVEL {
+        reasons.push(format!(
+            "the cluster has level {level} instead of {OLDEST_LEVEL}"
+        ));
+    }
+    if !names.is_empty() {
+        reasons.push(format!("the release on {names} is older than {previous}"));
+    }
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    let reason = reasons.join(", and ");
+    Err(TooOld { reason, previous })
+}
 
 /// The state of a machine in an unfinished upgrade. The machine stores it as the name of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -198,6 +236,49 @@ mod tests {
             (!group.is_empty()).then_some(group)
         };
         std::iter::from_fn(step).collect()
+    }
+
+    /// Returns the refusal of a cluster whose nodes `n0`, `n1` and so on have these levels.
+    fn refusal(level: u32, node_levels: &[Option<u32>]) -> Option<String> {
+        let node = |(index, level): (usize, &Option<u32>)| Node {
+            id: format!("n{index}"),
+            level: *level,
+            ..Node::default()
+        };
+        let nodes = Vec::from_iter(node_levels.iter().enumerate().map(node));
+        Some(check_levels(level, &nodes).err()?.to_string())
+    }
+
+    #[test]
+    fn the_previous_release_and_later_ones_can_be_upgraded() {
+        let nodes = [Some(OLDEST_LEVEL), Some(OLDEST_LEVEL + 1), None];
+        assert_eq!(refusal(OLDEST_LEVEL, &nodes), None);
+        assert_eq!(refusal(OLDEST_LEVEL + 1, &nodes), None);
+    }
+
+    #[test]
+    fn a_low_level_is_refused_with_both_cures() {
+        let level = OLDEST_LEVEL - 1;
+        let previous = release_of(OLDEST_LEVEL.into()).unwrap();
+        let message = refusal(level, &[Some(OLDEST_LEVEL)]).unwrap();
+        let start = format!(
+            "the cluster has level {level} instead of {OLDEST_LEVEL}: first upgrade all nodes to {previous} "
+        );
+        assert!(message.starts_with(&start), "{message}");
+        assert!(message.contains("upgrade them together"), "{message}");
+    }
+
+    #[test]
+    fn each_old_node_is_named() {
+        let nodes = [Some(1), Some(OLDEST_LEVEL), Some(OLDEST_LEVEL - 1)];
+        let message = refusal(OLDEST_LEVEL, &nodes).unwrap();
+        assert!(message.starts_with("the release on n0, n2 is"), "{message}");
+
+        let both = refusal(1, &nodes).unwrap();
+        assert!(
+            both.contains("level 1 ") && both.contains("n0, n2"),
+            "{both}"
+        );
     }
 
     #[test]

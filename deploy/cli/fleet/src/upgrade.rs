@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures::future::LocalBoxFuture;
 use shoal_client::context::Context;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_provision::layout::{BACKUP, GUARD};
 use shoal_provision::upgrade::{self, Marker};
 use shoal_render::output;
@@ -64,6 +65,11 @@ async fn reach(
     logins: &NodeLogins,
     times: Times,
 ) -> anyhow::Result<()> {
+    // The way back is open to every cluster, and must not depend on further answers of its managers.
+    if !matches!(goal, Goal::RollBack) {
+        check_levels(context).await?;
+    }
+
     let members = match members::open(&context.client, logins).await {
         Err(error) if matches!(goal, Goal::RollBack) => bail!(
             "{error:#}\nIf the new release has broken the managers, run 'sh {GUARD} return' as root on each of them, \
@@ -85,6 +91,13 @@ async fn reach(
         }
     };
     locks.keep_during(work).await
+}
+
+async fn check_levels(context: &Context) -> anyhow::Result<()> {
+    let nodes = context.nodes().await?;
+    let level = context.client.fetch("/info").await?["Swarm"]["Level"].as_u64();
+    let level = level.map_or(Ok(FIRST_LEVEL), u32::try_from)?;
+    Ok(upgrade::check_levels(level, &nodes)?)
 }
 
 async fn upgrade(cluster: &mut Cluster<'_>, release: &Release) -> anyhow::Result<()> {

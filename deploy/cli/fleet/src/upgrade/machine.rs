@@ -48,8 +48,6 @@ impl Machine<'_> {
             install::stage(&self.shell, &self.facts, release, &self.row).await?;
             let valid = install::staged(&self.shell, &["daemon", "--validate"]).await;
             valid.context("the new release refuses the daemon's configuration")?;
-            let has_steps = install::staged(&self.shell, &["machine-step", "reach"]).await;
-            has_steps.context("the release is older than 0.4")?;
             self.row.say("waiting for its turn");
             Ok(())
         };
