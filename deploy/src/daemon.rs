@@ -24,7 +24,6 @@ pub(crate) use options::{AS_DOCKERD, DaemonOptions, lost_defaults, size};
 pub(crate) use tls::TlsFiles;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
@@ -51,9 +50,6 @@ use signals::Signals;
 use crate::registry::{ClusterAccess, RegistryConfig};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Interval at which the list of images is written in the form that older versions read.
-const LIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs a node until SIGTERM or SIGINT. Containers keep running afterwards, except with
 /// `--live-restore=false`.
@@ -193,20 +189,9 @@ fn check_registry(settings: &Settings) -> anyhow::Result<()> {
     checked.context("cannot open the registry")
 }
 
-/// Looks for damaged images until `shutdown` is cancelled. Also writes the list of images regularly in the form
-/// that older versions read, so that a downgrade after a crash finds all images.
+/// Looks for damaged images until `shutdown` is cancelled.
 async fn check_images(engine: Engine, shutdown: CancellationToken) {
-    let store_list = async {
-        while tokio::time::timeout(LIST_INTERVAL, shutdown.cancelled())
-            .await
-            .is_err()
-        {
-            let images = engine.images().clone();
-            // The next round tries again.
-            let _ = tokio::task::spawn_blocking(move || images.flush()).await;
-        }
-    };
-    tokio::join!(store_list, engine.registry().check_regularly(&shutdown));
+    engine.registry().check_regularly(&shutdown).await;
 }
 
 /// Starts the registry that the configuration file asks for. It serves until `shutdown` is cancelled.

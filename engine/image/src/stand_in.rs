@@ -19,8 +19,7 @@ use crate::layer::{LayerPin, LayerStore};
 use crate::open::read_document;
 use crate::platform::Platform;
 
-/// What the catalog repeats of an image's configuration, in case that gets damaged. Later versions of Shoal than
-/// 485eb5d write these fields, which older versions ignore.
+/// What the catalog repeats of an image's configuration, in case that gets damaged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Outline {
     /// Short digests of the layers. Whole ones would make the catalog three times as long.

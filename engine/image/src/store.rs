@@ -193,8 +193,8 @@ impl ImageStore {
         self.inner.catalog.load().is_synced()
     }
 
-    /// Writes changes to the disk that are only in memory yet, and the catalog in the form that older
-    /// versions of Shoal can read. The engine calls this before it ends. Blocks the calling thread.
+    /// Writes the whole catalog to the disk, with the changes that are only in its log or in memory yet.
+    /// The engine calls this before it ends. Blocks the calling thread.
     pub fn flush(&self) {
         if let Err(failure) = self.inner.write_whole() {
             tracing::error!(%failure, "cannot store the catalog of images");

@@ -582,13 +582,7 @@ impl NetworkController {
                 if let Err(error) = core.leave_unused_host() {
                     tracing::warn!(error = %Failure::from(error), "cannot remove unused bridges");
                 }
-                let state = core.state.lock();
-                let networks: Vec<_> = state.networks.values().collect();
-                if let Err(error) = core.disk.save_for_older_versions(&networks) {
-                    tracing::warn!(error = %Failure::from(error), "cannot store the list of networks");
-                }
-                let cluster = state.cluster.clone();
-                drop(state);
+                let cluster = core.state.lock().cluster.clone();
                 cluster.map_or(Ok(()), |cluster| core.disk.save_cluster(&cluster))
             })
             .await;

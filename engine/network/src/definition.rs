@@ -168,7 +168,7 @@ impl LocalNetwork {
         !self.internal && !matches!(parent, Some(Parent::Closed { .. }))
     }
 
-    /// Returns whether release 0.2 would misread the network's file.
+    /// Returns whether the network's file lies in the folder `extended`.
     pub(super) fn is_extended(&self) -> bool {
         self.macvlan.is_some() || self.config.is_some() || self.is_instance
     }

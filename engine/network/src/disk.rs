@@ -27,7 +27,7 @@ pub(super) struct Disk {
     lasting: PathBuf,
     /// `<data_root>/network/local`, with a file for each local network.
     networks: PathBuf,
-    /// `<data_root>/network/extended`, for the networks at whose files release 0.2 would fail to start.
+    /// `<data_root>/network/extended`, for the networks that [`LocalNetwork::is_extended`] names.
     extended: PathBuf,
     /// `<exec_root>/network`, which is lost when the machine restarts.
     transient: PathBuf,
@@ -74,7 +74,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// File with all networks, which earlier versions read and write.
+    /// File with all networks, which releases up to 0.5 leave when they stop. It is read once, and then removed.
     fn old_networks_file(&self) -> PathBuf {
         self.lasting.join("networks.json")
     }
@@ -88,7 +88,6 @@ impl Disk {
         (folder, folder.join(format!("{}.json", network.id)))
     }
 
-    /// Older daemons would take encrypted networks for plain ones, so they must not find a state with these.
     fn cluster_file(&self, is_encrypted: bool) -> PathBuf {
         let prefix = if is_encrypted { "encrypted-" } else { "" };
         self.transient.join(format!("{prefix}cluster.state"))
@@ -130,15 +129,6 @@ impl Disk {
             })
         };
         paths.filter(|path| is_json(path)).map(read).collect()
-    }
-
-    /// Writes all networks to the file that earlier versions read, so that an older daemon can be the next
-    /// one.
-    pub(super) fn save_for_older_versions(&self, networks: &[&LocalNetwork]) -> Result<()> {
-        let path = self.old_networks_file();
-        let networks = Vec::from_iter(networks.iter().filter(|one| !one.is_extended()));
-        let write = || write_file(&path, &serde_json::to_vec(&networks)?, true);
-        write().map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
     /// Writes the networks of the earlier versions' file to files of their own. `known` are the networks that
@@ -415,8 +405,13 @@ mod tests {
         )
     }
 
+    fn write_old_file(disk: &Disk, networks: &[&LocalNetwork]) {
+        let json = serde_json::to_vec(networks).unwrap();
+        fs::write(disk.old_networks_file(), json).unwrap();
+    }
+
     #[test]
-    fn earlier_versions_neither_see_nor_delete_extended_networks() {
+    fn the_old_file_deletes_no_extended_network() {
         let root = tempfile::tempdir().unwrap();
         let disk = Disk::open(root.path(), &root.path().join("exec")).unwrap();
         let plain = network("aa", "none");
@@ -426,11 +421,7 @@ mod tests {
         };
         disk.save_network(&plain).unwrap();
         disk.save_network(&instance).unwrap();
-        disk.save_for_older_versions(&[&plain, &instance]).unwrap();
-
-        let listed: Vec<LocalNetwork> = read_json(disk.old_networks_file()).unwrap();
-        assert_eq!(listed, std::slice::from_ref(&plain));
-        assert_eq!(Disk::read_networks(&disk.networks).unwrap(), listed);
+        write_old_file(&disk, &[&plain]);
         assert_eq!(disk.load_networks().unwrap(), [plain, instance]);
     }
 
@@ -440,24 +431,18 @@ mod tests {
         let disk = Disk::open(root.path(), &root.path().join("exec")).unwrap();
         let (none, back) = (network("aa", "none"), network("bb", "back"));
         disk.save_network(&none).unwrap();
-        let old = [network("cc", "none"), back.clone()];
-        fs::write(
-            disk.old_networks_file(),
-            serde_json::to_vec(&old.each_ref()).unwrap(),
-        )
-        .unwrap();
+        write_old_file(&disk, &[&network("cc", "none"), &back]);
 
         let mut found = disk.load_networks().unwrap();
         found.sort_by(|one, other| one.id.cmp(&other.id));
         assert_eq!(found, [none.clone(), back.clone()]);
         assert!(!disk.old_networks_file().exists());
 
-        // An older daemon finds all networks, and its changes count.
-        disk.save_for_older_versions(&[&none, &back]).unwrap();
+        // The changes of an older daemon count.
         let changed = network("bb", "renamed");
-        disk.save_for_older_versions(&[&none, &changed]).unwrap();
+        write_old_file(&disk, &[&none, &changed]);
         assert!(disk.load_networks().unwrap().contains(&changed));
-        disk.save_for_older_versions(&[&changed]).unwrap();
+        write_old_file(&disk, &[&changed]);
         assert_eq!(disk.load_networks().unwrap(), [changed]);
         disk.save_network(&none).unwrap();
 

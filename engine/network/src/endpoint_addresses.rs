@@ -88,7 +88,7 @@ impl FromIterator<EndpointAddress> for EndpointAddresses {
     }
 }
 
-/// The form in the records of sandboxes. Releases without IPv6 read the first three fields.
+/// The form in the records of sandboxes.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     ip: Option<IpAddr>,

@@ -268,7 +268,7 @@ impl Mesh {
     }
 
     /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, so the router
-    /// is complete if the address is there. Older releases connect a mesh with IPv6 for IPv4 only.
+    /// is complete if the address is there. Older releases have connected a mesh with IPv6 for IPv4 only.
     fn is_connected(
         &self,
         host: &Host,

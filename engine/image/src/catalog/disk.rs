@@ -6,7 +6,6 @@
 //!   written again, and the log begins anew.
 //! - A line with new content is not synced. A power failure can remove it, together with the content.
 //! - Each line names the generation of the catalog that it belongs to, so lines of an older one do no harm.
-//!   Older versions of Shoal do not know the log. The daemon writes the whole catalog for them when it stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -46,21 +45,16 @@ struct Stored {
     version: u32,
     images: BTreeMap<Digest, StoredImage>,
     references: BTreeMap<String, Digest>,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     targets: BTreeMap<String, Digest>,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     given: BTreeMap<String, Timestamp>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unsynced: BTreeSet<Digest>,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     origins: BTreeSet<Digest>,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     dropped: BTreeSet<Digest>,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pinned: BTreeSet<String>,
     /// Number that rises whenever the whole catalog is written. Zero if a version of Shoal without the log
@@ -78,16 +72,12 @@ struct StoredImage {
     parent: Option<Digest>,
     #[serde(default)]
     last_tag: Timestamp,
-    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "Timestamp::is_zero")]
     last_used: Timestamp,
-    /// Releases before 0.3 drop this field, and the image then counts as a user's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_for_tasks: bool,
-    /// Releases before 0.5 drop this field, and the image then counts as a user's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_built: bool,
-    /// Releases before 0.5 drop this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deployed_in: Option<ClusterId>,
     #[serde(flatten)]

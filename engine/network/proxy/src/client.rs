@@ -91,7 +91,7 @@ impl Proxy {
         self.run(Supervisor::counts).await
     }
 
-    /// Returns the default value if no process serves, or only one of release 0.4.
+    /// Returns the default value if no process serves.
     pub async fn keys(&self) -> Result<Keys, Failure> {
         self.run(Supervisor::keys).await
     }

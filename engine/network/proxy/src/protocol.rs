@@ -5,8 +5,8 @@
 //!
 //! The daemon and a process can be of different releases. The framing, [`Request::Hello`],
 //! [`Request::Retire`], [`Request::Stop`] and their responses must stay readable for all of them.
-//! [`Request::Table`] goes to any process of the same [`VERSION`], and so do [`Request::Standing`] and
-//! [`Request::Keys`] if it has [`Hello::works_alone`]. All other requests go only to a process of the
+//! [`Request::Table`], [`Request::Standing`] and [`Request::Keys`] go to any process of the same
+//! [`VERSION`] that has [`Hello::works_alone`]. All other requests go only to a process of the
 //! same program.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -82,7 +82,7 @@ pub(crate) struct Hello {
     /// Identifies the file from which the process was started.
     pub(crate) program: String,
     pub(crate) is_retired: bool,
-    /// Whether the process knows [`Standing`], [`Keys`] and tables without keys. Release 0.4 does not.
+    /// Always set. A daemon of release 0.5 sends no [`Standing`] to a process without it.
     pub(crate) works_alone: bool,
     /// The listeners that come with the message.
     pub(crate) listeners: Vec<Role>,

@@ -37,7 +37,7 @@ pub struct Table {
     pub settings: ProxyRecord,
     pub services: Vec<Service>,
     /// Whether the daemon knows neither the certificates nor the key of the hop. A process keeps
-    /// those that it has. One without `Hello::works_alone` would drop them, and gets no such table.
+    /// those that it has.
     pub lacks_keys: bool,
 }
 

@@ -179,7 +179,6 @@ async fn serve(
                 }
             },
             _ = checks.tick(), if connections == 0 => {
-                tables.forget_gone();
                 let encrypts = tables.tunnel.is_some() && netns::is_bound(&namespaces.join(TRANSIT_FILE));
                 if is_replaced() || !(encrypts || is_needed(namespaces.clone()).await) {
                     return Ok(());

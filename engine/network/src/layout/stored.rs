@@ -1,7 +1,7 @@
 //! The form of a bridge's layout in the file of its network.
 //!
-//! Releases without IPv6 read the fields of the IPv4 subnet, and do not start without them. A network that has only
-//! IPv6 therefore stores a subnet without a free address in their place.
+//! The fields of the IPv4 subnet are required. A network that has only IPv6 therefore
+//! stores a subnet without a free address in their place.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -49,7 +49,7 @@ mod tests {
     use crate::definition::Bridge;
 
     #[test]
-    fn releases_without_ipv6_find_their_fields_in_every_bridge() {
+    fn every_bridge_stores_the_fields_of_ipv4() {
         let old = json!({
             "link": "br-1", "subnet": "10.0.0.0/24", "range": "10.0.0.0/24", "range_given": false,
             "subnet_given": true, "gateway": "10.0.0.1", "gateway_given": false, "reserved": {},

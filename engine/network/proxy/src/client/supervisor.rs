@@ -79,9 +79,8 @@ struct Confirmed<T> {
 struct Former {
     link: Link,
     is_retired: bool,
+    /// Whether the process understands this release's tables, standings and questions for keys.
     reads_tables: bool,
-    /// See `Hello::works_alone`.
-    works_alone: bool,
     table: Option<Arc<Table>>,
 }
 
@@ -147,13 +146,13 @@ impl Supervisor {
 
         // A process that does not answer is killed, which fails the check, too.
         let tell = |link: &Link| link.tell(standing).inspect_err(|_| link.kill()).ok();
-        let notices = self.links_that_work_alone().filter_map(tell);
+        let notices = self.serving_links().filter_map(tell);
         Ok(notices.max().unwrap_or_default())
     }
 
     pub(super) fn keys(&mut self) -> Result<Keys, Error> {
         self.observe()?;
-        let Some(link) = self.links_that_work_alone().next() else {
+        let Some(link) = self.serving_links().next() else {
             return Ok(Keys::default());
         };
 
@@ -167,10 +166,10 @@ impl Supervisor {
         Err(Error::Lost { log, cause })
     }
 
-    /// Returns the processes that accept connections, except for those of release 0.4.
-    fn links_that_work_alone(&self) -> impl Iterator<Item = &Link> {
+    /// Returns the processes that accept connections and understand this release.
+    fn serving_links(&self) -> impl Iterator<Item = &Link> {
         let former = self.former.iter();
-        let former = former.filter(|former| former.works_alone && !former.is_retired);
+        let former = former.filter(|former| former.reads_tables && !former.is_retired);
         let current = self.current.iter().map(|current| &current.link);
         current.chain(former.map(|former| &former.link))
     }
@@ -292,8 +291,7 @@ impl Supervisor {
             self.former.push(Former {
                 link,
                 is_retired: hello.is_retired,
-                reads_tables: hello.version == VERSION,
-                works_alone: hello.version == VERSION && hello.works_alone,
+                reads_tables: hello.version == VERSION && hello.works_alone,
                 table: None,
             });
         }
@@ -456,10 +454,10 @@ impl Former {
             self.is_retired = true;
         }
 
-        if self.works_alone {
+        if self.reads_tables {
             self.link.tell(standing)?;
         } else if table.lacks_keys {
-            // The process would drop the key of the hop. Its own table is no older than a stored one.
+            // The process's own table is no older than a stored one.
             return Ok(());
         }
 

@@ -126,16 +126,6 @@ impl Tables {
         self.containers.is_empty() && self.tunnel.is_none()
     }
 
-    /// Closes the sockets of containers whose network namespace is gone. A daemon does this itself, unless
-    /// it is too old to know the companion.
-    pub(super) fn forget_gone(&mut self) {
-        self.containers.retain(|_, container| {
-            let namespace = &container.table.namespace;
-            // The routing mesh has no namespace.
-            namespace.as_os_str().is_empty() || namespace.exists()
-        });
-    }
-
     pub(super) fn hello(&self) -> Hello {
         let served = |container: &Container| Served {
             names: container
