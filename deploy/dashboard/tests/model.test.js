@@ -22,6 +22,7 @@ const SERVICE = {
   Update: null,
   RunState: null,
   Error: null,
+  Health: { State: "running", Urgency: "good" },
 };
 
 /** @type {Node} */
@@ -40,7 +41,7 @@ const NODE = {
 
 test("only the daemon decides the health", () => {
   const absent = { ...SERVICE, RunningTasks: 0, Error: "exit 1" };
-  assert.equal(healthOf(absent).label, "Unknown");
+  assert.equal(healthOf(absent).label, "Running");
 
   const shown = healthOf({ ...absent, Health: { State: "rolled back", Urgency: "warn" } });
   assert.deepEqual(shown, { tone: "warn", label: "Rolled back", reason: "" });
@@ -156,5 +157,6 @@ test("many warnings take one line", () => {
 test("a volume keeps its state if the daemon does not rate it", () => {
   const rated = stateOf({ State: "left behind", Urgency: "warn" });
   assert.deepEqual([rated.tone, rated.label], ["warn", "Left behind"]);
-  assert.deepEqual(stateOf({ State: "in use" }), { tone: "idle", label: "In use", reason: "" });
+  const copy = stateOf({ State: "in use", Urgency: "" });
+  assert.deepEqual(copy, { tone: "idle", label: "In use", reason: "" });
 });

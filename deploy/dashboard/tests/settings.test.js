@@ -31,7 +31,7 @@ test("limits name only the amounts that are set", () => {
   assert.equal(amounts({ NanoCPUs: 5e8, MemoryBytes: 1 << 20 }), "0.5 cores, 1 MiB of memory");
 });
 
-test("an older daemon names no author", () => {
+test("a revision may have no author", () => {
   const names = [undefined, "", "node:manager", "ann"].map((Author) => authorName({ Author }));
   assert.deepEqual(names, ["Unknown", "Unknown", "Automatic", "ann"]);
   assert.equal(authorName({ Author: "unix:0", ClaimedAuthor: "bo@desk" }), "bo@desk (claimed)");

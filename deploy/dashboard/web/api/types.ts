@@ -27,7 +27,7 @@ export interface Node {
   Tasks: number;
   NanoCpus: Amount;
   MemoryBytes: Amount;
-  Health?: Health;
+  Health: Health;
 }
 
 export interface NodeDetails {
@@ -50,8 +50,7 @@ export interface NodeUsage {
 export interface Drain {
   Deadline: string | null;
   Tasks: { ID: string; Name: string; Message: string }[];
-  /** Absent in daemons up to 0.3. */
-  Volumes?: Volume[];
+  Volumes: Volume[];
 }
 
 export interface Volume {
@@ -62,8 +61,8 @@ export interface Volume {
   State: string;
   Message: string;
   Services: string[];
-  /** Absent in daemons up to 0.4. */
-  Urgency?: Health["Urgency"];
+  /** Empty for a copy. */
+  Urgency: Health["Urgency"] | "";
   SizeBytes: number | null;
   Standbys: { Node: string; CopiedAt: string }[];
   BackedUpAt: string;
@@ -142,7 +141,7 @@ export interface Service {
     Hold: "canary" | "user" | null;
   } | null;
   RunState: string | null;
-  Health?: Health;
+  Health: Health;
   Error: string | null;
 }
 
@@ -211,7 +210,7 @@ export interface Revision {
   Outcome: string;
   Message: string;
   Spec: ServiceSpec;
-  Changes?: SpecChange[] | null;
+  Changes: SpecChange[] | null;
 }
 
 export interface Finding {
@@ -345,8 +344,7 @@ export interface ServiceExposure {
   Name: string;
   Counts: Record<string, number>;
   Gaps: string[];
-  /** Missing from managers of release 0.3. */
-  Notes?: string[];
+  Notes: string[];
 }
 
 interface Vulnerability {

@@ -40,22 +40,15 @@ export const isJob = (service) => service.Mode.endsWith("-job");
 /** @param {Health} state */
 export const isProblem = ({ tone }) => tone === "bad" || tone === "warn";
 
-/**
- * Daemons up to 0.3 report no health.
- * @param {Node | Service} object
- */
+/** @param {Node | Service} object */
 export function healthOf({ Health }) {
-  if (!Health) return health("idle", "Unknown");
   return health(Health.Urgency, capitalized(Health.State), Health.Reason);
 }
 
 /** @param {Stack} stack */
 export const stackHealth = (stack) => outcome(stack.State, stack.Message);
 
-/**
- * Daemons up to 0.4 do not rate volumes.
- * @param {Pick<Volume, "State" | "Urgency">} volume
- */
+/** @param {Pick<Volume, "State" | "Urgency">} volume */
 export const stateOf = ({ State, Urgency }) => health(Urgency || "idle", capitalized(State));
 
 /**

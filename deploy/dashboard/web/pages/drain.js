@@ -61,10 +61,10 @@ function subject({ Name, SizeBytes, Services }) {
 /** @param {{node: Node}} props */
 export function DrainProgress({ node }) {
   const status = useResource("/shoal/v1/nodes/*/drain", node.ID);
-  useProgress(status.data?.Volumes?.some((volume) => !volume.MoveError || volume.Move));
+  useProgress(status.data?.Volumes.some((volume) => !volume.MoveError || volume.Move));
 
-  return loaded(status, ({ Tasks, Volumes = [], Deadline }) => {
-    // For older clients, the tasks may repeat the volumes.
+  return loaded(status, ({ Tasks, Volumes, Deadline }) => {
+    // A daemon of release 0.5 repeats the volumes as tasks.
     const ids = new Set(Volumes.map((one) => one.ID));
     const tasks = Tasks.filter((task) => !ids.has(task.ID));
     const rows = [...Volumes.map((one) => ({ ...one, Name: `Volume ${one.Name}` })), ...tasks];

@@ -44,12 +44,10 @@ export function OverviewPage({ name, summary, problems, linked, isAdmin }) {
   const changing = others.filter((one) => !isProblem(one.health));
   const silenced = listed.filter((problem) => problem.MutedUntil);
   const named = listed.filter((problem) => problem.ID === linked);
-  const isRated = Nodes.every((node) => node.Health);
   const text = `${name && `${name} · `}${counted(Services.length, "service")} on ${counted(Nodes.length, "node")}`;
 
   return html`
-    ${pageHeader("Overview", { text })}
-    ${isRated ? verdict(problems) : notice("warn", "This daemon is too old to report health: upgrade it.")}
+    ${pageHeader("Overview", { text })} ${verdict(problems)}
     ${linked && problems.data && named.length === 0 && notice("good", `The problem ${linked} has ended.`)}
     ${problemList("From your notification", named, isAdmin)}
     ${problemList(

@@ -55,7 +55,7 @@ function counts({ Counts, Gaps }) {
 }
 
 /** @param {ServiceExposure} service */
-function completeness({ Gaps, Notes = [] }) {
+function completeness({ Gaps, Notes }) {
   const state = Gaps.length > 0 ? badge({ tone: "warn", label: "Incomplete" }) : muted("Complete");
   const remarks = [...Gaps, ...Notes];
   return remarks.length > 0 ? annotated(state, sentence(abridged(remarks))) : state;

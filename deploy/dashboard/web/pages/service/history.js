@@ -38,8 +38,6 @@ export function History({ service }) {
 /** @param {Revision} revision */
 function changes({ Changes, Spec }) {
   const name = image(Spec.TaskTemplate.ContainerSpec.Image);
-  // Daemons up to 0.3 send no changes, and the oldest revision has none.
-  if (Changes === undefined) return annotated(name, "Changes unknown");
   if (Changes === null) return annotated(name, "The oldest revision in the list");
   if (Changes.length === 0) return annotated(name, "Only hidden values have changed");
 
