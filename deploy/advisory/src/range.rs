@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ecosystem::Ecosystem;
 use crate::version::{Version, begins_with, leading_numbers};
 
-/// The only bound of [`Versions::unknown`]. Release 0.3 stores and passes on no new field, but reports a gap for this.
+/// The only bound of [`Versions::unknown`]. No version has this form, so a comparison reports a gap.
 const UNKNOWN_BOUND: &str = "unknown";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,6 @@ use crate::query::Query;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Program {
     Docker,
-    /// Older releases of `shoal` send no parameters for their adaptations.
     Shoal,
     Compose,
     /// Another user of Docker's packages for Go.
@@ -65,8 +64,6 @@ pub(crate) enum Adaptation {
     ClusterTags,
     /// The up-to-date tasks of a global service include those that its update has yet to create.
     ComingTasks,
-    /// A task's affinity `follow` appears as `required`, because `shoal` of release 0.3 cannot decode it.
-    FormerAffinities,
     /// Failed updates and jobs have the form that ends the progress bars of Docker's CLI.
     DockerProgress,
     /// A wait for a container follows the order of requests in `docker run`.
@@ -81,7 +78,6 @@ impl Adaptation {
         match self {
             Self::ClusterTags => query.flag_or("cluster-tags", is_cli),
             Self::ComingTasks => query.flag_or("coming-tasks", is_cli),
-            Self::FormerAffinities => query.flag_or("former-affinities", program == Program::Shoal),
             Self::DockerProgress | Self::DockerWait => program == Program::Docker,
             Self::ComposeStart => program == Program::Compose,
         }
@@ -91,15 +87,6 @@ impl Adaptation {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_older_releases_of_shoal_are_spared_the_affinity_follow() {
-        let is_spared =
-            |program, query| Adaptation::FormerAffinities.is_wanted(program, &Query::parse(query));
-        assert!(is_spared(Program::Shoal, ""));
-        assert!(!is_spared(Program::Shoal, "former-affinities=0"));
-        assert!(!is_spared(Program::Docker, "") && !is_spared(Program::PythonSdk, ""));
-    }
 
     #[test]
     fn a_parameter_overrides_the_default_of_the_program() {

@@ -42,7 +42,6 @@ mod error;
 mod gate;
 mod hijack;
 mod log_origins;
-mod old;
 mod outputs;
 mod query;
 mod remote;

@@ -39,7 +39,6 @@ use crate::access::{self, Action, Caller, Directory, Peer};
 use crate::audit::{Auditor, Record, Target};
 use crate::body::RequestBody;
 use crate::error::ApiError;
-use crate::old;
 use crate::query::{self, Query};
 use crate::request::Request;
 use crate::response::{self, Response};
@@ -405,10 +404,7 @@ impl<C: Directory> Server<C> {
             body,
             upgrade,
         };
-        let answer = match old::check_route(&*self.context, &method, route.pattern).await {
-            Ok(()) => (route.handler)(Arc::clone(&self.context), request),
-            Err(refusal) => Box::pin(std::future::ready(Err(refusal))),
-        };
+        let answer = (route.handler)(Arc::clone(&self.context), request);
         let answer = async move {
             let answer = answer.await;
             record.finish(answer.as_ref().map(Response::status));

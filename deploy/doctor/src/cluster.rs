@@ -33,7 +33,6 @@ pub use self::paths::plan_dials;
 use crate::certificate::Validity;
 use crate::check::{NODE_NOT_CHECKED, VOLUME_DEFAULT};
 use crate::finding::{Finding, Object, Report, Scope};
-use crate::shell::INSTALL_RELEASE;
 
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
@@ -49,11 +48,11 @@ pub struct Cluster {
     pub overlays: Vec<Overlay>,
     pub services: Vec<Service>,
     pub crowded: Vec<Crowded>,
-    /// The affinity of single replicas that name none; `None` while the cluster's level knows no volumes.
+    /// The affinity of single replicas that name none; `None` if the store has no cluster yet.
     pub default_affinity: Option<VolumeAffinity>,
     /// Whether the cluster's state goes to a backup target, whose failures are among the troubles.
     pub has_state_target: bool,
-    /// `None` while the cluster's level lets no node boot alone.
+    /// `None` if the store has no cluster yet.
     pub boot: Option<Boot>,
     /// By the name of the backup target.
     pub backup_passwords: BTreeMap<String, PasswordFault>,
@@ -94,7 +93,6 @@ pub enum Outcome {
     /// The node can be asked.
     Pending,
     Answered(Box<Answer>, Offset),
-    TooOld,
     /// The node gives no answer, for this reason.
     Silent(String),
 }
@@ -127,13 +125,12 @@ impl Node {
 
     fn own_findings(&self) -> Vec<Finding> {
         let object = self.object();
-        let (reason, cure) = match &self.outcome {
+        let reason = match &self.outcome {
             Outcome::Answered(answer, _) => return answer.findings_of(&object),
-            Outcome::TooOld => ("its release is too old", INSTALL_RELEASE),
-            Outcome::Silent(reason) => (reason.as_str(), "shoal doctor"),
-            Outcome::Pending => ("it was not asked", "shoal doctor"),
+            Outcome::Silent(reason) => reason,
+            Outcome::Pending => "it was not asked",
         };
-        vec![NODE_NOT_CHECKED.found(&object, reason, cure)]
+        vec![NODE_NOT_CHECKED.found(&object, reason, "shoal doctor")]
     }
 }
 

@@ -69,7 +69,7 @@ pub struct Finding {
     /// For the service of a stack: the cure as a piece of its file, because a deployment undoes the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_cure: Option<String>,
-    /// Whether the cure restarts tasks. Older nodes do not say so.
+    /// Whether the cure restarts tasks.
     #[serde(default)]
     pub restarts_tasks: bool,
 }

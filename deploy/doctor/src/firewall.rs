@@ -117,7 +117,7 @@ impl Firewall {
     }
 }
 
-/// Returns the command that opens a port for one sender in all firewalls. Older nodes name none.
+/// Returns the command that opens a port for one sender in all firewalls. Without a known one, it is for iptables.
 pub(crate) fn allow(firewalls: &[Firewall], sender: IpAddr, protocol: &str, port: u16) -> String {
     let open = |firewall: &Firewall| firewall.allow(sender, protocol, port);
     let mut steps = Vec::from_iter(firewalls.iter().filter_map(open));

@@ -46,7 +46,7 @@ pub struct Host {
     pub firewalls: Vec<Firewall>,
 }
 
-/// The facts about memory. Without a daemon, and from older nodes, they are empty.
+/// The facts about memory. Without a daemon, they are empty.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Memory {

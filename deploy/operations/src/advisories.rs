@@ -50,7 +50,7 @@ impl Advisories {
         };
 
         match question::ask(&agent, &software).await {
-            Ok(answer) if answer.has_advisories(&software) => Ok(answer.report),
+            Ok(answer) if answer.has_advisories => Ok(answer.report),
             answer if *self.changes().borrow() == 0 => Ok(answer?.report),
             _ => self.store.report(software).await,
         }

@@ -21,7 +21,6 @@ use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Node;
 use shoal_signature::{PublicKey, Signature};
 
@@ -118,7 +117,7 @@ fn other_nodes<'a>(
 ) -> Vec<NodeId> {
     nodes
         .filter(|node| node.id != manager.node_id())
-        .filter(|node| node.status.is_responsive() && node.supports(Feature::ImagePolicy))
+        .filter(|node| node.status.is_responsive())
         .map(|node| node.id)
         .collect()
 }

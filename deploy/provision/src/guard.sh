@@ -1,6 +1,6 @@
 #!/bin/sh
 # The way back from an upgrade of this machine. It is a script because it must need neither the new
-# program nor the client, and older programs have no such command.
+# program nor the client.
 #   guard wait      returns unless the upgrade is confirmed in time; shoal-guard.service runs this
 #   guard confirm   keeps the new program; fails if the guard has already returned
 #   guard return    puts the former program back, and restarts the daemon

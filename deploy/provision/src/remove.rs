@@ -75,11 +75,7 @@ pub fn check_data(
 
 /// Returns whether a target is a folder on this node.
 pub fn has_folder(node: &Node, target: &BackupTarget) -> bool {
-    match target.node_id.as_str() {
-        // Release 0.4 tells only the name.
-        "" => !target.node.is_empty() && target.node == name_of(node),
-        id => id == node.id,
-    }
+    target.node_id == node.id
 }
 
 /// Checks that each needed image that is in no registry has a copy on another node.
@@ -209,9 +205,7 @@ mod tests {
             "the backups in the target shelf".to_owned(),
         ]));
         assert_eq!(removal("w2", "id2"), refused);
-        assert_eq!(removal("w2", ""), refused);
         assert_eq!(removal("w2", "namesake"), Ok(()));
-        assert_eq!(removal("w1", ""), Ok(()));
         assert_eq!(removal("", ""), Ok(()));
     }
 

@@ -27,9 +27,6 @@ const NO_SESSION: &str =
 
 /// The source of the cluster's users.
 pub(crate) trait Directory: Send + Sync + 'static {
-    /// Returns the store as this node has it; `None` if the node has no manager.
-    fn local(&self) -> Option<Store>;
-
     /// Returns a store with every change that was answered before this call.
     fn confirmed(&self) -> impl Future<Output = Result<Store, ApiError>> + Send;
 

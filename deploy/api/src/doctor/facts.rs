@@ -14,7 +14,6 @@ use shoal_manager_core::services::crowding::Crowding;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
@@ -58,7 +57,7 @@ impl View {
             cluster.backup_passwords = (stored.backup_targets.iter())
                 .filter_map(|(name, one)| Some((name.clone(), PasswordFault::of(one)?)))
                 .collect();
-            cluster.boot = self.store.allows(Feature::Alone).then(|| Boot {
+            cluster.boot = Some(Boot {
                 is_on: stored.boots_alone(),
                 obstacles: boot::obstacles(&self.store),
             });
@@ -135,11 +134,8 @@ impl View {
             Outcome::Silent("nodes cannot be asked without a leader".to_owned())
         } else if !node.status.is_responsive() || node.status.restarting {
             Outcome::Silent("it sends no heartbeats".to_owned())
-        } else if node.supports(Feature::Scans) {
-            // The route of the doctor came with the same release as those of scans.
-            Outcome::Pending
         } else {
-            Outcome::TooOld
+            Outcome::Pending
         }
     }
 

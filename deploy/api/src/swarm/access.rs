@@ -139,10 +139,6 @@ impl Cluster {
 }
 
 impl Directory for Context {
-    fn local(&self) -> Option<Store> {
-        Some(self.node.manager()?.local())
-    }
-
     async fn confirmed(&self) -> Result<Store, ApiError> {
         Ok(Cluster::open(self).await?.store)
     }

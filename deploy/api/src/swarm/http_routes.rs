@@ -51,10 +51,10 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
 fn why_unserved(store: &Store) -> String {
     let constraints = store.routing().nodes.join(",");
     if constraints.is_empty() {
-        return "no node serves routes: all nodes are down, or need an upgrade".to_owned();
+        return "no node serves routes: all nodes are down".to_owned();
     }
     format!(
-        "no node serves routes: no working node of this release matches {constraints}. Label a \
+        "no node serves routes: no working node matches {constraints}. Label a \
          node, or run `shoal swarm update --route-nodes all`"
     )
 }

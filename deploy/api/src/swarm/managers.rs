@@ -31,7 +31,7 @@ pub(crate) async fn show_own(context: Arc<Context>, _: Request) -> Answer {
     json(&own_address(&context))
 }
 
-/// Leaves out the managers that do not answer, and those of releases without the route.
+/// Leaves out the managers that do not answer.
 pub(super) async fn addresses(context: &Context, cluster: &Cluster) -> Vec<ManagerAddress> {
     let asked = cluster
         .nodes()

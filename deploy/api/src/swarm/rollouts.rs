@@ -141,7 +141,7 @@ pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Ans
     let volumes = Vec::from_iter(awaited_volumes(&cluster, node.id).into_iter().cloned());
     let measured = Measurements::take(cluster.manager(), &volumes, Sizes::None).await;
     let remaining = progress(&cluster, node.id);
-    let mut status = model::DrainStatus {
+    json(&model::DrainStatus {
         is_drained: true,
         is_stuck: is_stuck(&cluster, node.drain, &remaining, &volumes),
         volumes: measured.show_all(&cluster, &volumes),
@@ -150,21 +150,7 @@ pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Ans
             .iter()
             .map(|(task, step)| drained_task(task, step))
             .collect(),
-    };
-    add_stand_ins(&mut status);
-    json(&status)
-}
-
-/// Older clients know no volumes, and take a node without tasks for drained.
-fn add_stand_ins(status: &mut model::DrainStatus) {
-    let stand_ins = status.volumes.iter().map(|volume| model::DrainedTask {
-        id: volume.id.clone(),
-        name: format!("volume {}", volume.name),
-        message: "waiting until another node has the data".to_owned(),
-    });
-    if status.tasks.is_empty() {
-        status.tasks.extend(stand_ins);
-    }
+    })
 }
 
 fn drained_task(task: &Task, step: &Step) -> model::DrainedTask {
@@ -180,21 +166,5 @@ pub(super) fn slot_name(task: &Task) -> String {
     match task.slot() {
         Slot::OnNode(_) => task.service_name.to_string(),
         Slot::Numbered(number) => format!("{}.{number}", task.service_name),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn older_clients_see_a_task_while_a_volume_is_awaited() {
-        let mut status = model::DrainStatus::default();
-        add_stand_ins(&mut status);
-        assert!(status.tasks.is_empty());
-
-        status.volumes.push(model::ClusterVolume::default());
-        add_stand_ins(&mut status);
-        assert_eq!(status.tasks.len(), 1);
     }
 }

@@ -9,7 +9,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeState, Task, TaskStatus};
-use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
@@ -45,24 +45,14 @@ fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
     shown
 }
 
-fn adapted(request: &Request, store: &Store, task: &Task) -> model::Task {
-    let mut shown = shown(&request.caller, store, task);
-    if shown.volume_affinity == Some(VolumeAffinity::Follow)
-        && request.wants(Adaptation::FormerAffinities)
-    {
-        shown.volume_affinity = Some(VolumeAffinity::Required);
-    }
-    shown
-}
-
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     match find::task(&cluster, request.id()) {
-        Ok(task) => json(&adapted(&request, &cluster, task)),
+        Ok(task) => json(&shown(&request.caller, &cluster, task)),
         Err(missing) => {
             let id = request.id().parse().ok();
             let deleted = id.and_then(|id| context.named_tasks.deleted(id));
-            json(&adapted(&request, &cluster, &deleted.ok_or(missing)?))
+            json(&shown(&request.caller, &cluster, &deleted.ok_or(missing)?))
         }
     }
 }
@@ -77,12 +67,12 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .collect();
     let mut list: Vec<_> = tasks
         .iter()
-        .map(|task| adapted(&request, &cluster, task))
+        .map(|task| shown(&request.caller, &cluster, task))
         .collect();
     if wanted.up_to_date == Some(true) && request.wants(Adaptation::ComingTasks) {
         let services = wanted.services.iter().flatten();
         let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
-        list.extend(coming.map(|task| adapted(&request, &cluster, &task)));
+        list.extend(coming.map(|task| shown(&request.caller, &cluster, &task)));
     }
     if wanted.up_to_date == Some(true) && request.wants(Adaptation::DockerProgress) {
         jobs::fit_progress(&mut list);

@@ -176,7 +176,7 @@ pub(crate) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     }))
 }
 
-/// Has a route of its own, because release 0.4 would ignore the id, and restore its newest backup.
+/// Unlike [`restore`], never falls back to the newest backup.
 pub(crate) async fn restore_id(context: Arc<Context>, request: Request) -> Answer {
     if request.query.text("id").is_empty() {
         return Err(ApiError::invalid("the parameter \"id\" must name a backup"));

@@ -18,7 +18,7 @@ pub struct NetworkSummary {
     pub created: String,
     pub scope: String,
     pub driver: String,
-    /// `None` from an older daemon, whose networks all have IPv4.
+    /// `None` from an older dockerd, whose networks all have IPv4.
     #[serde(rename = "EnableIPv4")]
     pub enable_ipv4: Option<bool>,
     #[serde(rename = "EnableIPv6")]

@@ -57,7 +57,7 @@ pub struct Revision {
     pub message: String,
     /// The spec as a rollback would restore it: with the present number of replicas.
     pub spec: ServiceSpec,
-    /// The differences from the revision before; `None` for the oldest one, and from daemons up to 0.3.
+    /// The differences from the revision before; `None` for the oldest one.
     pub changes: Option<Vec<SpecChange>>,
     /// `None` unless requests have decided about the revision's canaries.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -75,13 +75,11 @@ pub struct CanaryComparison {
 }
 
 impl Revision {
-    /// Fills in the changes that a history lacks. The oldest revision comes first.
+    /// Fills in the changes of a history. The oldest revision comes first.
     pub fn add_changes(history: &mut [Self]) {
         let mut before = None;
         for Self { spec, changes, .. } in history {
-            if changes.is_none() {
-                *changes = before.map(|before| SpecChange::between(before, spec));
-            }
+            *changes = before.map(|before| SpecChange::between(before, spec));
             before = Some(&*spec);
         }
     }

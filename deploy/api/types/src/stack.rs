@@ -94,9 +94,6 @@ pub struct StackImages {
     pub prefix: String,
     /// Digests of the uncompressed layers that an archive may omit.
     pub layers: BTreeSet<String>,
-    /// The reason why the cluster takes no images yet; `None` if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub obstacle: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

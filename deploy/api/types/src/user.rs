@@ -11,10 +11,10 @@ pub struct UserRequest {
     pub name: String,
     pub role: String,
     pub stacks: BTreeSet<String>,
-    /// Hosts, or patterns such as `*.example.com`, that a deployer may route. Older daemons refuse the member.
+    /// Hosts, or patterns such as `*.example.com`, that a deployer may route.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub route_hosts: BTreeSet<String>,
-    /// Whether the user needs no listener, because it only signs in to the dashboard. Older daemons refuse the member.
+    /// Whether the user needs no listener, because it only signs in to the dashboard.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dashboard_only: bool,
     /// Validity period in nanoseconds; `None` for a year.
@@ -50,9 +50,8 @@ pub struct CreatedUser {
     pub user: User,
     /// Address of the manager, as `tcp://host:port`.
     pub host: String,
-    /// Addresses of the other managers that accept users. Older daemons lack the member.
+    /// Addresses of the other managers that accept users.
     pub other_hosts: Vec<String>,
-    /// Empty from older daemons.
     #[serde(rename = "ClusterID")]
     pub cluster_id: String,
     /// The user's certificate in PEM format.

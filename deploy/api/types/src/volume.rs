@@ -14,7 +14,7 @@ pub struct ClusterVolume {
     /// Name of the node, which may have been removed.
     pub node: String,
     pub state: VolumeState,
-    /// `bad`, `warn`, `busy`, `idle` or `good`; empty for a copy, and in daemons up to 0.4.
+    /// `bad`, `warn`, `busy`, `idle` or `good`; empty for a copy.
     pub urgency: String,
     /// The step of a move, or a problem and its cure; empty if there is neither.
     pub message: String,

@@ -64,14 +64,6 @@ pub fn unless_missing<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>>
     }
 }
 
-/// Returns `None` if an older daemon lacks the route, or if the level of its cluster is too low.
-pub fn if_supported<T>(answer: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-    match answer {
-        Err(error) if matches!(status_of(&error), Some(404 | 409)) => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
 /// Client of one daemon, or of the managers of one cluster.
 #[derive(Debug)]
 pub struct Client {

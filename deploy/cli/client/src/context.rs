@@ -10,7 +10,7 @@ use shoal_api_types::{
     UnlockBody,
 };
 
-use super::client::{Client, Filters, Request, escape, if_supported};
+use super::client::{Client, Filters, Request, escape, unless_missing};
 use super::credentials::Logins;
 
 #[derive(Debug)]
@@ -124,18 +124,18 @@ impl Context {
         Ok(answer.unlock_key)
     }
 
-    /// Returns volumes without their sizes; `None` if the daemon or the level of its cluster is too old.
+    /// Returns volumes without their sizes; `None` from dockerd.
     pub async fn known_volumes(
         &self,
         filters: &Filters,
     ) -> anyhow::Result<Option<Vec<ClusterVolume>>> {
         let request = self.client.get("/shoal/v1/volumes").filters(filters);
-        if_supported(request.decode().await)
+        unless_missing(request.decode().await)
     }
 
-    /// Returns the targets of the cluster. A daemon or a level without backups has none.
+    /// Returns the targets of the cluster. Dockerd has none.
     pub async fn backup_targets(&self) -> anyhow::Result<Vec<BackupTarget>> {
         let answer = self.client.get("/shoal/v1/backup-targets").list().await;
-        Ok(if_supported(answer)?.unwrap_or_default())
+        Ok(unless_missing(answer)?.unwrap_or_default())
     }
 }

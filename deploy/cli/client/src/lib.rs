@@ -16,7 +16,7 @@ pub mod look;
 pub mod ssh;
 
 pub use client::{
-    ApiError, Client, Filters, Request, Scope, Warn, escape, if_supported, is_not_found, status_of,
-    stream, unless_missing,
+    ApiError, Client, Filters, Request, Scope, Warn, escape, is_not_found, status_of, stream,
+    unless_missing,
 };
 pub use endpoint::Endpoint;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::future::LocalBoxFuture;
 use shoal_api_types::{ClusterVolume, DrainedVolume, NeededImage, Node};
-use shoal_client::Filters;
 use shoal_client::context::Context;
 use shoal_client::ssh::login::Login;
 use shoal_client::ssh::shell::Shell;
@@ -131,10 +130,7 @@ impl<'a> Removal<'a> {
         if self.abandon_data {
             return Ok(());
         }
-        let volumes = context.known_volumes(&Filters::default()).await?;
-        let volumes: Vec<ClusterVolume> = volumes.context(
-            "the cluster does not know its volumes below level 4: finish its upgrade, or add --abandon-data",
-        )?;
+        let volumes: Vec<ClusterVolume> = context.client.get("/shoal/v1/volumes").list().await?;
         let drained: Vec<DrainedVolume> = match before_drain {
             true => {
                 context

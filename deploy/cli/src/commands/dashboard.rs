@@ -33,7 +33,7 @@ impl DashboardArgs {
         let endpoint = context.client.endpoint();
         match context.client.fetch("/shoal/v1/summary").await {
             Err(error) if is_not_found(&error) => {
-                anyhow::bail!("the daemon at {endpoint} does not support the dashboard: upgrade it")
+                anyhow::bail!("the daemon at {endpoint} does not support the dashboard: use Shoal")
             }
             result => result?,
         };

@@ -118,10 +118,7 @@ async fn gather(
 async fn ask(client: &Client) -> anyhow::Result<Report> {
     match client.get("/shoal/v1/doctor").decode().await {
         Err(error) if is_not_found(&error) => {
-            bail!(
-                "the daemon at {} is too old for this command, or is not Shoal",
-                client.endpoint()
-            )
+            bail!("the daemon at {} is not Shoal", client.endpoint())
         }
         answer => answer,
     }

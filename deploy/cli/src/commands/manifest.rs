@@ -300,7 +300,7 @@ impl PushArgs {
             .send()
             .await
             .map_err(|error| match status_of(&error) {
-                Some(404) => anyhow!("this daemon cannot push manifest lists: use a newer Shoal"),
+                Some(404) => anyhow!("this daemon cannot push manifest lists: use Shoal"),
                 _ => error,
             })?;
         let pushed = progress::follow(response, To::Stdout).await;

@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_an_older_daemon_has_ipv4() {
+    fn a_network_of_an_older_dockerd_has_ipv4() {
         let network = typed(json!({"Id": "n", "Labels": null}));
         assert_eq!(network_row(&network, false)["IPv4"], "true");
     }

@@ -9,7 +9,6 @@ pub(crate) mod progress;
 mod remove;
 mod send;
 mod view;
-mod volumes;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};
@@ -77,15 +76,13 @@ async fn find(context: &Context, name: &str, seen: Option<&str>) -> anyhow::Resu
 async fn list(context: &Context) -> anyhow::Result<Vec<Stack>> {
     match context.client.get(STACKS).decode().await {
         Err(error) if is_not_found(&error) => {
-            anyhow::bail!(
-                "this daemon does not manage stacks: use Shoal 0.3 or later, or 'docker stack'"
-            )
+            anyhow::bail!("this daemon does not manage stacks: use Shoal, or 'docker stack'")
         }
         answer => answer,
     }
 }
 
-/// Dockerd and older daemons answer each request for a stack with "not found". This function
+/// Dockerd answers each request for a stack with "not found". This function
 /// replaces such an error by one that says what to do.
 async fn explained<T>(context: &Context, answer: anyhow::Result<T>) -> anyhow::Result<T> {
     if answer.as_ref().is_err_and(is_not_found) {

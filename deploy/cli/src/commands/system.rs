@@ -307,6 +307,7 @@ impl InspectArgs {
                 "image" => super::image::inspect(context, name).await,
                 "task" => {
                     let request = context.client.get(format!("/tasks/{}", escape(name)));
+                    // A daemon of release 0.5 would show the affinity `follow` as `required`.
                     request.query("former-affinities", 0).json().await
                 }
                 _ => context.object(&format!("{kind}s"), name).await,

@@ -200,10 +200,8 @@ impl Service {
                 < Some(VolumeAffinity::Follow);
 
         let detail = format!("volume {}", volume.source);
-        let safe = cluster.default_affinity.map_or("required", |_| "follow");
-        let flags = format!("--volume-affinity {safe}");
-        let keys = settings(&[(VOLUME_AFFINITY, safe)]);
-        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, &flags, &keys))
+        let keys = settings(&[(VOLUME_AFFINITY, "follow")]);
+        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, "--volume-affinity follow", &keys))
     }
 
     /// The suggested limits are never below the reservations or the measured use.

@@ -125,20 +125,15 @@ fn a_healthy_cluster_is_quiet() {
 }
 
 #[test]
-fn old_and_silent_nodes_are_not_checked_and_not_taken_for_blocked() {
-    for (outcome, cure) in [
-        (Outcome::TooOld, "apt install"),
-        (Outcome::Silent("down".to_owned()), "shoal doctor"),
-    ] {
-        let found = after(|cluster| {
-            cluster.node(4).outcome = outcome;
-            cluster
-                .network(1)
-                .faulty_paths
-                .insert(id(4), PathFault::Blocked);
-        });
-        assert_only(&found, "node-not-checked", cure);
-    }
+fn silent_nodes_are_not_checked_and_not_taken_for_blocked() {
+    let found = after(|cluster| {
+        cluster.node(4).outcome = Outcome::Silent("down".to_owned());
+        cluster
+            .network(1)
+            .faulty_paths
+            .insert(id(4), PathFault::Blocked);
+    });
+    assert_only(&found, "node-not-checked", "shoal doctor");
 }
 
 #[test]
@@ -432,7 +427,7 @@ fn a_replica_is_held_by_its_affinity_or_its_constraints() {
         })
     };
 
-    assert_only(&with(None, true), "service-volume", "required db");
+    assert_only(&with(None, true), "service-volume", "follow db");
     assert_eq!(with(None, false), []);
     assert_eq!(with(Some(VolumeAffinity::Required), true), []);
 }

@@ -240,7 +240,7 @@ impl Attachments {
             .ok()
             .and_then(|held| held.clone());
         let held = held.ok_or_else(|| Failure::unavailable("this node is leaving its cluster"))?;
-        // Older managers ignore the request for an IPv6 address.
+        // The managers check the IPv6 address only on overlay networks.
         if let Some(addr) = ipv6_addr.filter(|_| held.ipv6_of(&attached).is_none()) {
             return Err(Failure::invalid(format!(
                 "cannot use address {addr}: network {target} has no IPv6"

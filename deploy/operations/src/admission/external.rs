@@ -45,15 +45,11 @@ pub(super) async fn check(
             let mut stored = store
                 .volumes_named(name)
                 .filter(|one| one.origin != Origin::New && one.standing != Standing::Forgotten);
-            warnings.push(
-                match stored.find(|one| !survey.answers.contains_key(&one.node)) {
-                    Some(away) => format!(
-                        "the external volume {name} is on {}, which does not answer",
-                        away.node_name
-                    ),
-                    None => absent(name, &survey)?,
-                },
-            );
+            let away = stored.find(|one| !survey.answers.contains_key(&one.node));
+            let node = &away.ok_or_else(|| absent(name, &survey))?.node_name;
+            warnings.push(format!(
+                "the external volume {name} is on {node}, which does not answer"
+            ));
             continue;
         }
 
@@ -63,10 +59,7 @@ pub(super) async fn check(
                     .node(*node)
                     .is_some_and(|node| all_match(&spec.task.placement.constraints, node))
             };
-            let follows = spec.is_single()
-                && own_disks
-                    .iter()
-                    .any(|node| store.knows_volumes_of(*node) && suits(node));
+            let follows = spec.is_single() && own_disks.iter().any(suits);
             let lacking = survey
                 .answers
                 .keys()
@@ -124,7 +117,7 @@ async fn await_reports(
         }
         nodes
             .iter()
-            .any(|node| store.knows_volumes_of(*node) && !known.contains(node))
+            .any(|node| store.node(*node).is_some() && !known.contains(node))
     };
     manager.wait_while(REPORT_TIMEOUT, is_pending).await;
 
@@ -137,24 +130,17 @@ async fn await_reports(
     Ok(())
 }
 
-/// Refuses a volume that nobody has found. Returns a warning instead if a node cannot tell.
-fn absent(name: &str, survey: &Survey) -> Result<String, Failure> {
-    if let Some(failure) = &survey.failure {
-        return Err(Failure::unavailable(format!(
-            "cannot find the external volume {name}: {failure}"
-        )));
-    }
-    if survey.unknown.is_empty() {
-        return Err(Failure::invalid(format!(
+/// Returns the refusal of a volume that nobody has found.
+fn absent(name: &str, survey: &Survey) -> Failure {
+    match &survey.failure {
+        Some(failure) => {
+            Failure::unavailable(format!("cannot find the external volume {name}: {failure}"))
+        }
+        None => Failure::invalid(format!(
             "no node has the external volume {name}: check its name with `shoal volume ls --cluster`, or run \
              `shoal volume create {name}` on a node"
-        )));
+        )),
     }
-    Ok(format!(
-        "the external volume {name} can only be on {}, whose volumes are unknown until an upgrade: constrain its \
-         services to its node, or they may get an empty one",
-        some_of(&survey.unknown)
-    ))
 }
 
 #[cfg(test)]
@@ -164,20 +150,8 @@ mod tests {
     #[test]
     fn a_volume_is_unknown_only_if_all_nodes_deny_it() {
         let mut survey = Survey::default();
-        assert!(
-            absent("rows", &survey)
-                .unwrap_err()
-                .message
-                .starts_with("no node has")
-        );
-        survey.unknown.push("old".into());
-        assert!(absent("rows", &survey).unwrap().contains("only be on old"));
+        assert!(absent("rows", &survey).message.starts_with("no node has"));
         survey.failure = Some(Failure::unavailable("w1 is slow"));
-        assert!(
-            absent("rows", &survey)
-                .unwrap_err()
-                .message
-                .ends_with("w1 is slow")
-        );
+        assert!(absent("rows", &survey).message.ends_with("w1 is slow"));
     }
 }

@@ -9,15 +9,12 @@ use shoal_engine::model::Volume;
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 
 use crate::remote::{self, FAN_OUT};
 
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) answers: BTreeMap<NodeId, Vec<Volume>>,
-    /// Names of the nodes that neither answer nor have reported their volumes, because of their release or the level.
-    pub(super) unknown: Vec<String>,
     /// `None` if all nodes that should answer have done so.
     pub(super) failure: Option<Failure>,
 }
@@ -47,15 +44,8 @@ impl Survey {
         }
 
         let store = manager.local();
-        let mut nodes = Vec::new();
-        for node in store.nodes() {
-            let is_new = node.supports(Feature::Volumes);
-            if is_new && node.status.is_responsive() {
-                nodes.push(node.id);
-            } else if !is_new || !store.allows(Feature::Volumes) {
-                survey.unknown.push(store.node_name(node.id));
-            }
-        }
+        let responsive = store.nodes().filter(|node| node.status.is_responsive());
+        let mut nodes = Vec::from_iter(responsive.map(|node| node.id));
         let holders = BTreeSet::from_iter(
             names
                 .iter()

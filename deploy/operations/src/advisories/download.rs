@@ -119,7 +119,7 @@ async fn circumstances(
     })
 }
 
-/// Returns `None` if the file is missing, damaged or of release 0.3. That costs only a whole download.
+/// Returns `None` if the file is missing or unreadable. That costs only a whole download.
 async fn read_marker(path: &Path) -> Option<Marker> {
     serde_json::from_slice(&tokio::fs::read(path).await.ok()?).ok()
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use shoal_advisory::{Software, without_advisories};
+use shoal_advisory::Software;
 use shoal_agent::AgentHandle;
 use shoal_api_types::ScanReport;
 use shoal_manager::MatchSoftware;
@@ -17,15 +17,7 @@ use super::{AdvisoryStore, internal};
 pub(super) struct Answer {
     #[serde(flatten)]
     pub(super) report: ScanReport,
-    /// `None` from a manager of release 0.3, where only the report tells.
-    has_advisories: Option<bool>,
-}
-
-impl Answer {
-    pub(super) fn has_advisories(&self, software: &Software) -> bool {
-        self.has_advisories
-            .unwrap_or_else(|| self.report != without_advisories(software))
-    }
+    pub(super) has_advisories: bool,
 }
 
 pub(super) async fn ask(agent: &AgentHandle, software: &Software) -> Result<Answer, Failure> {
@@ -51,32 +43,9 @@ impl MatchSoftware for Matcher {
             let has_records = self.0.read(|data| Ok(!data.is_empty())).await?;
             let answer = Answer {
                 report: self.0.report(software).await?,
-                has_advisories: has_records.or(Some(false)),
+                has_advisories: has_records.unwrap_or(false),
             };
             serde_json::to_vec(&answer).map_err(internal)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{from_value, json};
-
-    use super::*;
-
-    #[test]
-    fn nodes_that_know_only_reports_understand_answers_and_are_understood() {
-        let software = Software::default();
-        for (report, expected) in [
-            (without_advisories(&software), false),
-            (ScanReport::default(), true),
-        ] {
-            let mut answer: Answer = from_value(json!(report)).unwrap();
-            assert_eq!(answer.has_advisories(&software), expected);
-
-            answer.has_advisories = Some(!expected);
-            assert_eq!(answer.has_advisories(&software), !expected);
-            assert_eq!(from_value::<ScanReport>(json!(answer)).unwrap(), report);
-        }
     }
 }

@@ -18,9 +18,8 @@ use shoal_manager::duty::backups::{
 };
 use shoal_manager_core::data::backups::{Data, Subject, check_confirmed};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::{BackupRequest, Hidden, PasswordStep, Target};
+use shoal_proto::backup::{BackupRequest, Hidden, PasswordStep};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::text::is_pem_header;
 
 use super::Backups;
@@ -67,7 +66,7 @@ impl Backups {
     ) -> Result<(), Failure> {
         let store = manager.read().await?;
         let target = target_in(&store, name)?;
-        check_change(&store, target, password)?;
+        check_change(&store, password)?;
         let nodes = &self.nodes(manager);
         let reporter = &reporter.about(name);
         let opening = Order::Open(repository(target));
@@ -101,7 +100,7 @@ impl Backups {
     }
 }
 
-fn check_change(store: &Store, target: &Target, password: &Hidden) -> Result<(), Failure> {
+fn check_change(store: &Store, password: &Hidden) -> Result<(), Failure> {
     check_confirmed(store)?;
     check_password(password.reveal())?;
     if let Some(objection) = objection(password, false) {
@@ -109,14 +108,7 @@ fn check_change(store: &Store, target: &Target, password: &Hidden) -> Result<(),
             "cannot use the new password: {objection}"
         )));
     }
-
-    match target.location.node().and_then(|id| store.node(id)) {
-        Some(node) if !node.supports(Feature::PasswordChanges) => Err(Failure::conflict(format!(
-            "the node {} has the target's folder, and needs release 0.5 to remove a key",
-            store.node_name(node.id)
-        ))),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 async fn change(

@@ -10,7 +10,6 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::duty::backups::{Nodes, Reporter, compare, repository, repository_id};
 use shoal_manager_core::store::Store;
-use shoal_manager_core::store::old::requests::{SOUNDNESS, meet};
 use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{
     BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Retention, Target,
@@ -132,9 +131,6 @@ impl Backups {
         check_password(access.password.reveal())?;
         let options = options(access)?;
         let checks = checks(&wanted.check)?;
-        if !options.is_empty() || !wanted.check.is_empty() {
-            meet(&manager.read().await?, &[SOUNDNESS])?;
-        }
         let keep = match wanted.keep.as_str() {
             "" => Retention::default(),
             text => Retention::parse(text).ok_or_else(|| {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::vulnerability::Exception;
@@ -93,9 +92,6 @@ impl Running {
         } else if node.status.is_suspect() {
             self.absent
                 .insert(node.id, format!("node {name} does not answer"));
-        } else if !node.supports(Feature::Scans) {
-            self.absent
-                .insert(node.id, format!("node {name} needs an upgrade"));
         }
         self.node_names.insert(node.id, name);
     }

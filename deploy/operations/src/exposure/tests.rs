@@ -33,7 +33,6 @@ fn node(name: &str) -> Node {
 
     let description = node.description.insert(Default::default());
     description.hostname = name.to_owned();
-    description.level = if name == "old" { 2 } else { 3 };
     description.platform.architecture = if name == "arm" { "arm64" } else { "amd64" }.to_owned();
     node
 }
@@ -160,7 +159,6 @@ async fn nodes_without_an_answer_are_gaps_and_others_answer_for_their_digest() {
         ["mute", "web@1", "a"],
         ["one", "web@1", "a"],
         ["two", "web", "damaged"],
-        ["old", "web", "b"],
         ["down", "web", "b"],
     ]);
     assert_eq!(
@@ -169,7 +167,6 @@ async fn nodes_without_an_answer_are_gaps_and_others_answer_for_their_digest() {
             "down: not checked: node down is down",
             "mute one: a",
             "mute two: not checked: no answer",
-            "old: not checked: node old needs an upgrade",
         ]
     );
 }

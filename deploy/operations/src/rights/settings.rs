@@ -5,7 +5,6 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::Retention;
 use shoal_proto::extension::{Allowed, Extended};
-use shoal_proto::level::Feature;
 use shoal_proto::spec::{HostOptions, ServiceSpec};
 
 use super::ownership::{Refusal, Scope, Verdict};
@@ -51,16 +50,9 @@ pub(super) fn check_host(scope: Scope<'_>, host: &HostOptions) -> Verdict {
 
 fn check_retention(store: &Store, spec: &ServiceSpec, present: Option<&ServiceSpec>) -> Verdict {
     let old = present.map(|present| &present.backup);
-    // No prune removes the backups of a service without a target. But until the cluster stores floors, its retention
-    // would later pass for that of an admin.
+    // No prune removes the backups of a service without a target.
     let Some(name) = &spec.backup.target else {
-        let held = old.and_then(|old| old.keep);
-        let is_new =
-            |keep: &Retention| Some(*keep) != held && !store.allows(Feature::RetentionFloors);
-        let keeps = store.backup_targets().map(|(_, target)| target.keep);
-        let least = keeps.chain(held).reduce(Retention::at_least);
-        let both = spec.backup.keep.filter(is_new).zip(least);
-        return both.map_or(Ok(()), |(wanted, least)| check_least(wanted, least));
+        return Ok(());
     };
     let Some(target) = store.backup_target(name) else {
         // The retention would take effect unchecked when an admin adds the target again.

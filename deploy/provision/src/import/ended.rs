@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::{EndedTask, Service, ServiceSpec, Task};
-use shoal_proto::level::Feature;
 
 use super::{Group, Survey};
 
@@ -100,14 +99,6 @@ impl<'a> Slots<'a> {
                 "{name} has ended in {count} of {} slots, and does not run there again {until}",
                 count + self.live
             )),
-        }
-        let has_past = spec.mode.is_job() || !self.ended.is_empty();
-        if has_past && !Feature::EndedTasks.is_in(survey.level) {
-            group.refuse(format!(
-                "{name} would run again, because Shoal's cluster is below level {}: run \
-                 `shoal swarm upgrade`, and then its --finish",
-                Feature::EndedTasks.level()
-            ));
         }
 
         let mut count = with_homes.len() as u64;

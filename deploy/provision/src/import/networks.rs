@@ -75,7 +75,7 @@ fn note_containers(survey: &Survey, network: &str, group: &mut Group) {
 fn converted(survey: &Survey, network: &Network) -> NetworkCreate {
     let mut request = network.settings.clone();
     request.config_from = None;
-    // Older daemons show false for each network of the swarm.
+    // Older versions of dockerd show false for each network of the swarm.
     request.enable_ipv4 = None;
     if let Some(options) = &mut request.options {
         options.remove(VNI_OPTION);

@@ -21,8 +21,6 @@ pub struct Survey {
     pub cluster_volumes: Vec<ClusterVolume>,
     /// Whether Shoal encrypts on UDP port 7946, which dockerd occupies.
     pub is_encryption_port_taken: bool,
-    /// The level of Shoal's cluster.
-    pub level: u32,
 }
 
 impl Survey {

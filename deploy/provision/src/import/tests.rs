@@ -13,7 +13,6 @@ fn typed<T: DeserializeOwned>(value: Value) -> T {
 /// Returns the machines `n0` to `n2`, which are the nodes `d0`… in Docker and `s0`… in Shoal.
 fn machines() -> Survey {
     let mut survey = Survey {
-        level: shoal_proto::level::LEVEL,
         ..Survey::default()
     };
     for index in 0..3 {
@@ -392,8 +391,6 @@ fn a_job_moves_only_when_it_has_ended_and_gets_no_run() {
     survey.docker.tasks[0].status.state = "complete".into();
     let group = survey.group();
     assert!(group.obstacles.is_empty() && group.cutover.services[0].stays_in_docker);
-    survey.level = 4;
-    survey.assert_blocked("below level 5");
 }
 
 fn with_policy(mut spec: Value, condition: &str, attempts: u64) -> Value {
@@ -443,8 +440,6 @@ fn a_task_that_docker_would_not_start_again_arrives_ended() {
         assert_eq!(ended(&group), expected, "{condition} {desired} {state}");
         assert_eq!(group.cutover.services[0].stays_in_docker, has_ended);
         assert_eq!(group.to_string().contains("shop_seed has ended"), has_ended);
-        survey.level = 4;
-        assert_eq!(survey.group().obstacles.len(), usize::from(has_ended));
 
         let mut replacement = task("shop_seed", 1, 0);
         end(&mut replacement, "ready", "ready");

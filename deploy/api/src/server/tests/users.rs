@@ -33,10 +33,6 @@ impl Default for FakeCluster {
 }
 
 impl Directory for Probe {
-    fn local(&self) -> Option<Store> {
-        None
-    }
-
     async fn confirmed(&self) -> Result<Store, ApiError> {
         if self.cluster.is_cut_off.load(Ordering::SeqCst) {
             return std::future::pending().await;

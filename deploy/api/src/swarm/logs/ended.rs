@@ -8,7 +8,6 @@ use shoal_engine::task_logs::{EndedLog, Wanted};
 use shoal_manager::ManagerHandle;
 use shoal_operations::remote::{FAN_OUT, fetch};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -43,9 +42,7 @@ pub(super) async fn find(
     let Some(service) = store.service(service).filter(|_| wanted.tail != 0) else {
         return Vec::new();
     };
-    let nodes = store
-        .nodes()
-        .filter(|node| node.status.is_responsive() && node.supports(Feature::Upkeep));
+    let nodes = store.nodes().filter(|node| node.status.is_responsive());
     let nodes = Vec::from_iter(nodes.map(|node| node.id));
 
     let LogSubscription { since, tail, .. } = wanted;

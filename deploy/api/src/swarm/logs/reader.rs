@@ -25,7 +25,7 @@ use crate::stdcopy::{self, Channel};
 
 /// Longest pause between two checks for new tasks of a followed service.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// Beginning of the error of a node, of any release, that has no container for a task.
+/// Beginning of the error of a node that has no container for a task.
 const NO_CONTAINER: &str = "no container for task";
 
 /// Reads logs until they end or the client leaves.

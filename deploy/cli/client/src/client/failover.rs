@@ -7,7 +7,7 @@
 //! - A read has no time limit, because some take minutes. While it waits, the choice is repeated.
 //! - Only commands for the cluster move after their first request. The containers and uploads of
 //!   other commands exist on one machine.
-//! - The probes are routes of Docker's API, so they work with the managers of every release.
+//! - The probes are routes of Docker's API, so they work with dockerd, too.
 //! - The list of managers is fixed for a process. New managers reach later commands by `memory.rs`.
 
 mod choice;

@@ -16,7 +16,7 @@ impl Greeting {
     }
 
     /// Returns the bytes from the first line of an answer of HTTP; `None` until that has arrived. The far program may be
-    /// `docker` or an older release, so it cannot be asked for a mark.
+    /// `docker`, so it cannot be asked for a mark.
     pub(super) fn take_answer(&mut self) -> Option<Vec<u8>> {
         let fits = |(byte, wanted): (&u8, &u8)| match wanted {
             b'0' => byte.is_ascii_digit(),

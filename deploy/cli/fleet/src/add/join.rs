@@ -173,10 +173,11 @@ impl<'a> Joiner<'a> {
         let membership = Membership::of(&machine.shell.client(None)).await?;
         // A worker may not have noticed yet that its manager has left. A manager knows the others from its store.
         let may_be_lost = !membership.control_available || !membership.error.is_empty();
-        let mut failure = "the node is not ready";
-        if action == Action::Keep && may_be_lost && !self.reconnect(machine).await? {
-            failure =
-                "the node, whose release is too old to learn a manager's new address, is not ready";
+        if action == Action::Keep && may_be_lost {
+            machine.row.say("connecting");
+            let managers = self.manager_addrs().await?;
+            let told = reconnect(&machine.shell.client(None), managers).await;
+            told.context("cannot reconnect")?;
         }
 
         let id = membership.node_id;
@@ -189,7 +190,7 @@ impl<'a> Joiner<'a> {
             );
             Ok(Node::clone(&node))
         };
-        let node = eventually(READY_LIMIT, failure, is_in).await?;
+        let node = eventually(READY_LIMIT, "the node is not ready", is_in).await?;
         let nodes = self.cluster.nodes().await?;
         let label = |spec: &mut NodeSpec| {
             add::inherit_labels(&mut spec.labels, name_of(&node), action, &nodes);
@@ -203,17 +204,6 @@ impl<'a> Joiner<'a> {
         let managers = self.cluster.nodes().await?.into_iter().filter(is_reachable);
         let addrs = managers.filter_map(|node| Some(node.manager_status?.addr));
         Ok(addrs.collect())
-    }
-
-    /// Tells a member the present addresses of the managers. Returns whether its release supports that.
-    async fn reconnect(&self, machine: &Candidate<'_>) -> anyhow::Result<bool> {
-        machine.row.say("connecting");
-        let managers = self.manager_addrs().await?;
-        match reconnect(&machine.shell.client(None), managers).await {
-            Ok(()) => Ok(true),
-            Err(error) if status_of(&error) == Some(404) => Ok(false),
-            Err(error) => Err(error.context("cannot reconnect")),
-        }
     }
 
     async fn join(

@@ -9,7 +9,6 @@ use shoal_client::context::Context;
 use shoal_client::ssh::shell::Shell;
 use shoal_client::{Client, is_not_found};
 use shoal_proto::extension::ENCRYPTION_PORT;
-use shoal_proto::level::FIRST_LEVEL;
 use shoal_provision::import::{Cluster, Container, Journal, Machine, NodePair, Record, Survey};
 use shoal_provision::is_ready;
 use shoal_render::output;
@@ -103,7 +102,7 @@ impl Host {
         Ok(Some(host))
     }
 
-    /// A failure is only a warning, because release 0.4 lacks the step.
+    /// A failure is only a warning, because the import works without the comparison.
     async fn compare_defaults(&mut self) {
         match self.step(&["lost-defaults"], &[]).await {
             Ok(text) => {
@@ -208,9 +207,7 @@ impl<'a> Swarms<'a> {
         let shoal = &self.context.client;
         let swarm = self.context.swarm().await?;
         let encryption_port = swarm.info.spec.labels.get(ENCRYPTION_PORT);
-        let level = shoal.fetch("/info").await?["Swarm"]["Level"].as_u64();
         Ok(Survey {
-            level: level.map_or(Ok(FIRST_LEVEL), u32::try_from)?,
             docker,
             shoal: cluster(shoal).await?,
             machines,

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_client::context::Context;
-use shoal_client::{Request, escape, if_supported};
+use shoal_client::{Request, escape, unless_missing};
 use shoal_proto::backup::Cover;
 use shoal_render::{human, output};
 
@@ -38,7 +38,7 @@ impl AcceptArgs {
     }
 }
 
-/// Tells the cluster that a protection has ended on request. Lower levels do not watch that.
+/// Tells the cluster that a protection has ended on request.
 pub(crate) async fn confirm_end(
     context: &Context,
     service: &str,
@@ -51,5 +51,5 @@ pub(crate) async fn confirm_end(
     let request = request(context, service)
         .query_if("backups", ended.backups)
         .query_if("copies", ended.copies);
-    if_supported(request.done().await).map(drop)
+    unless_missing(request.done().await).map(drop)
 }

@@ -94,7 +94,7 @@ pub(super) async fn copy_files(
     let is_ignored = !own_files(project, service)?.is_empty() && lacks_files(compose, id).await?;
     if is_ignored {
         output::note(format!(
-            "WARNING: only a daemon of Shoal 0.4 or later mounts the secrets and configs of {service} \
+            "WARNING: only a daemon of Shoal mounts the secrets and configs of {service} \
              from memory: files keep their owner and mode, and other content is copied into the container"
         ));
     }
@@ -118,7 +118,7 @@ pub(super) async fn copy_files(
     Ok(())
 }
 
-/// Returns whether the daemon has ignored the member `Files`, as dockerd and earlier releases do.
+/// Returns whether the daemon has ignored the member `Files`, as dockerd does.
 async fn lacks_files(compose: &Compose<'_>, id: &str) -> anyhow::Result<bool> {
     let _permit = compose.permits.acquire().await?;
     let container = Box::pin(inspect(compose.context, id)).await?;

@@ -69,8 +69,7 @@ pub(crate) fn of_user(created: &CreatedUser, key_pem: &str) -> anyhow::Result<Ve
 
     let mut managers = vec![created.host.clone()];
     managers.extend_from_slice(&created.other_hosts);
-    let cluster = Some(created.cluster_id.as_str()).filter(|id| !id.is_empty());
-    entry.set_managers(&managers, cluster)?;
+    entry.set_managers(&managers, Some(&created.cluster_id))?;
     pack(&entry)
 }
 

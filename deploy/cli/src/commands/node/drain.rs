@@ -84,7 +84,7 @@ impl DrainArgs {
         loop {
             let fetch = || context.client.get(&path).decode();
             let mut status: DrainStatus = despite_outages("the drain", fetch).await?;
-            // For older clients, the tasks may repeat the volumes.
+            // A daemon of release 0.5 repeats the volumes as tasks.
             let volumes = HashSet::<&String>::from_iter(status.volumes.iter().map(|one| &one.id));
             status.tasks.retain(|task| !volumes.contains(&task.id));
             if !status.is_drained {

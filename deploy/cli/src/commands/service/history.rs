@@ -62,9 +62,7 @@ pub(super) struct HistoryArgs {
 impl HistoryArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let request = context.client.get(path(&self.service, "history"));
-        let mut revisions: Vec<Revision> = request.decode().await?;
-        // Daemons up to 0.3 send only the specs.
-        Revision::add_changes(&mut revisions);
+        let revisions: Vec<Revision> = request.decode().await?;
 
         let has_figures = revisions.iter().any(|one| one.comparison.is_some());
         let listing = if has_figures { WITH_REQUESTS } else { LISTING };

@@ -5,8 +5,7 @@ use shoal_api_types::Labels;
 use shoal_proto::extension::routes::ROUTE;
 use shoal_proto::route::{Route, parse_host, parse_routes};
 
-/// Returns the routes for display. A label that is not valid can only come from dockerd or an older release, where it
-/// has no effect.
+/// Returns the routes for display. A label that is not valid can only come from dockerd, where it has no effect.
 pub(super) fn of(labels: &Labels) -> Vec<Route> {
     let routes = labels.get(ROUTE).and_then(|text| parse_routes(text).ok());
     routes.unwrap_or_default()

@@ -114,9 +114,6 @@ impl RequestFlags {
         check_size(&request)?;
 
         let existing = super::find(context, &self.stack, None).await?;
-        if existing.is_none() {
-            output::warnings(&super::volumes::warnings(context, &request).await?);
-        }
         let is_takeover = existing.is_some_and(|stack| stack.state == StackState::Unmanaged);
         if is_takeover && !self.accept_changes {
             let running = running_specs(context, &self.stack).await?;

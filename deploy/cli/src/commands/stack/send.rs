@@ -12,7 +12,7 @@ use clap::builder::NonEmptyStringValueParser;
 use shoal_api_types::{StackImageSent, StackImages, StackRequest, WhoAmI};
 use shoal_client::context::Context;
 use shoal_client::image_name::split_name;
-use shoal_client::{is_not_found, unless_missing};
+use shoal_client::is_not_found;
 use shoal_compose::Project;
 use shoal_proto::object::UserRole;
 use shoal_proto::platform::go_architecture;
@@ -77,7 +77,7 @@ impl BuilderFlag {
         };
 
         // A refusal must not wait for the build.
-        receivable(cluster, &project.name).await?;
+        stack_images(cluster, &project.name).await?;
         Box::pin(build::build(&builder, project, &services, &options)).await?;
         send_all(&builder, cluster, &project.name, request, quiet).await
     }
@@ -116,21 +116,9 @@ fn local_daemon(cluster: &Context) -> anyhow::Result<Context> {
     )
 }
 
-/// Returns `None` if the manager is too old to take images.
-async fn stack_images(cluster: &Context, stack: &str) -> anyhow::Result<Option<StackImages>> {
+async fn stack_images(cluster: &Context, stack: &str) -> anyhow::Result<StackImages> {
     let request = cluster.client.get(super::path(stack) + "/images");
-    unless_missing(request.decode().await)
-}
-
-/// Returns the layers that need not be sent. Fails if the cluster takes no images for the stack.
-async fn receivable(cluster: &Context, stack: &str) -> anyhow::Result<BTreeSet<String>> {
-    let images = stack_images(cluster, stack).await?.context(
-        "this manager takes no images: upgrade it to Shoal 0.4, or deploy pushed images with --no-build",
-    )?;
-    match images.obstacle {
-        Some(reason) => bail!(reason),
-        None => Ok(images.layers),
-    }
+    super::explained(cluster, request.decode().await).await
 }
 
 /// Sends the built images of a request from `builder`, and gives the services the names that the manager returns.
@@ -161,7 +149,7 @@ async fn send(
     image: &str,
     quiet: bool,
 ) -> anyhow::Result<String> {
-    let known = receivable(cluster, stack).await?;
+    let known = stack_images(cluster, stack).await?.layers;
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let saved = folder.path().join("saved.tar");
     let save = builder.client.get("/images/get").query("names", image);
@@ -211,9 +199,7 @@ pub(super) async fn keep_sent(
     if built_images(request).next().is_none() {
         return Ok(());
     }
-    let Some(images) = stack_images(cluster, stack).await? else {
-        return Ok(());
-    };
+    let images = stack_images(cluster, stack).await?;
 
     let services = super::services(cluster, stack).await?;
     let labels = services.iter().map(|service| &service.spec.labels);

@@ -58,7 +58,7 @@ impl BackupArgs {
             );
         }
 
-        // The backup is complete even if the daemon is too old for this question.
+        // The backup is complete even if this question fails.
         match context.client.get("/shoal/v1/images").list().await {
             Ok(images) => name_images(&images),
             Err(error) => output::note(format!(

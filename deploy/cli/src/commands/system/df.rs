@@ -1,10 +1,9 @@
 //! The `system df` command.
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_client::context::Context;
 use shoal_client::look::Look as _;
-use shoal_client::status_of;
 use shoal_render::human::decimal_size;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::output;
@@ -38,35 +37,12 @@ pub(super) struct DfArgs {
 
 impl DfArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let usage = match context.client.fetch("/system/df").await {
-            Err(error) if matches!(status_of(&error), Some(404 | 501)) => {
-                from_lists(context).await?
-            }
-            result => result?,
-        };
+        let usage = context.client.fetch("/system/df").await?;
         if self.verbose && self.format.is_none() {
             return output::text(verbose::text(&usage, context.now()).map_err(anyhow::Error::msg)?);
         }
         LISTING.print(self.format.as_deref(), false, rows(&usage))
     }
-}
-
-/// Computes the disk usage from the lists of images, containers and volumes, for daemons without
-/// the route `/system/df`.
-async fn from_lists(context: &Context) -> anyhow::Result<Value> {
-    let containers = context
-        .client
-        .get("/containers/json")
-        .query("all", "1")
-        .query("size", "1")
-        .json()
-        .await?;
-    let volumes = context.client.fetch("/volumes").await?;
-    Ok(json!({
-        "Images": context.client.fetch("/images/json").await?,
-        "Containers": containers,
-        "Volumes": volumes.at("Volumes"),
-    }))
 }
 
 fn rows(usage: &Value) -> Vec<Row> {
@@ -160,6 +136,8 @@ fn sized_row(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,12 +1,10 @@
 //! Tells the user when a command separates tasks from the data in their volumes.
 
 use shoal_api_types::{DrainedVolume, Node, Service, Task};
-use shoal_client::Filters;
 use shoal_client::context::Context;
-use shoal_proto::spec::VolumeAffinity;
+use shoal_client::{Filters, unless_missing};
 use shoal_render::output;
 
-use super::Names;
 use crate::commands::volume::cluster::{self, sized};
 
 /// Returns a warning for each running task of a service that has left its data behind.
@@ -65,13 +63,10 @@ pub(crate) async fn announce_drain(
         .get(path)
         .decode::<Vec<DrainedVolume>>()
         .await;
-    // An older daemon would ignore the wish, and start the tasks elsewhere without their data.
+    // Dockerd would ignore the wish, and start the tasks elsewhere without their data.
     let volumes = match keeps_volumes {
-        true => Some(cluster::explained(context, answer).await?),
-        false => shoal_client::if_supported(answer)?,
-    };
-    let Some(volumes) = volumes else {
-        return warn_of_drain(context, node).await;
+        true => cluster::explained(context, answer).await?,
+        false => unless_missing(answer)?.unwrap_or_default(),
     };
 
     for DrainedVolume { volume, obstacle } in volumes {
@@ -83,28 +78,6 @@ pub(crate) async fn announce_drain(
         } else {
             format!("WARNING: volume {subject} {obstacle}")
         });
-    }
-    Ok(())
-}
-
-/// Warns of the tasks whose data is on the node, in a cluster that cannot move volumes.
-async fn warn_of_drain(context: &Context, node: &Node) -> anyhow::Result<()> {
-    let filters = Filters::default()
-        .with("node", &node.id)
-        .with("desired-state", "running");
-    let tasks = super::fetch(context, &filters).await?;
-    let names = Names::fetch(context, false).await?;
-    let host = names.node(&node.id);
-    for task in &tasks {
-        let fate = match task.volume_affinity {
-            Some(VolumeAffinity::Preferred) => "moves, but",
-            Some(VolumeAffinity::Required) => "stops until the node is active again, because",
-            _ => continue,
-        };
-        output::note(format!(
-            "WARNING: {} {fate} the data in its volumes stays on {host}",
-            names.task(task)
-        ));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ pub(super) fn request<'a>(context: &'a Context, filters: &Filters) -> Request<'a
     context.client.get(VOLUMES).filters(filters)
 }
 
-/// Replaces the "not found" of dockerd and of older daemons by an error that says what to do.
+/// Replaces the "not found" of dockerd by an error that says what to do.
 pub(crate) async fn explained<T>(
     context: &Context,
     answer: anyhow::Result<T>,
@@ -25,7 +25,7 @@ pub(crate) async fn explained<T>(
         let probe = context.client.get(VOLUMES).done().await;
         anyhow::ensure!(
             !probe.as_ref().is_err_and(is_not_found),
-            "this daemon does not know the volumes of its cluster: use Shoal 0.4 or later on all managers"
+            "this daemon does not know the volumes of its cluster: use Shoal"
         );
     }
     answer

@@ -634,13 +634,9 @@ fn saved(settings: &str) -> ServiceSpec {
 
 /// Returns a store with the targets `half` for half a year, and `brief` for two days.
 fn store_with_targets(present: &str, floor: &str) -> Store {
-    store_at_level(shoal_proto::level::LEVEL, present, floor)
-}
-
-fn store_at_level(level: u32, present: &str, floor: &str) -> Store {
     let mut store = store_with(&saved(present));
     let mut cluster = Cluster::clone(store.cluster().unwrap());
-    cluster.level = level;
+    cluster.level = shoal_proto::level::LEVEL;
     let floor = Retention::parse(floor).map(|keep| ("shop_one".to_owned(), keep));
     cluster.retention_floors.extend(floor);
     for (name, keep) in [("half", "7d,4w,6m"), ("brief", "2d")] {
@@ -689,19 +685,6 @@ fn a_deployer_shortens_no_retention_below_that_of_the_target_or_an_admin() {
         ("", "7d,4w,24m", "half", SHORTER),
     ] {
         expect_change(store_with_targets(present, floor), &saved(wanted), expected);
-    }
-}
-
-#[test]
-fn before_the_cluster_stores_floors_a_deployer_plants_none_without_a_target() {
-    for (present, wanted, expected) in [
-        ("half", " 1d", SHORTER),
-        ("half 7d,4w,24m", " 7d,4w,6m", SHORTER),
-        ("half 3d", " 3d", ALLOWED),
-        ("half", " 365d", ALLOWED),
-        ("half", "", ALLOWED),
-    ] {
-        expect_change(store_at_level(4, present, ""), &saved(wanted), expected);
     }
 }
 

@@ -39,7 +39,7 @@ impl Failover {
                 let asked = self.managers[index].fetch("/shoal/v1/managers");
                 let listeners: Vec<ManagerAddress> = match timeout(limit, asked).await {
                     Ok(Ok(listeners)) => listeners,
-                    // Older releases lack the route. The known addresses then stay.
+                    // The known addresses stay.
                     Ok(Err(_)) => Vec::new(),
                     // The next command asks again.
                     Err(_) => return,
