@@ -12,7 +12,6 @@ use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::wire;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -88,7 +87,7 @@ pub struct SessionInfo {
     pub session_id: String,
     /// Addresses of all managers.
     pub managers: Vec<String>,
-    /// Node ids of the managers, in the order of their addresses; empty with a manager of release 485eb5d.
+    /// Node ids of the managers, in the order of their addresses.
     pub manager_ids: Vec<String>,
     /// Role that the cluster demands for this node, `worker` or `manager`; empty before the first
     /// session.
@@ -103,7 +102,7 @@ pub struct SessionInfo {
     pub certificate_expiry: Duration,
     /// Interval between heartbeats; zero before the first session.
     pub heartbeat_period: Duration,
-    /// Level of the cluster; 0 before the first session, and with a manager of release 485eb5d.
+    /// Level of the cluster; 0 before the first session.
     pub level: u32,
     /// Reason why there is no session; empty while the agent has one.
     pub error: String,
@@ -120,12 +119,11 @@ impl SessionInfo {
         self.manager_ids.get(place)?.parse().ok()
     }
 
-    pub(crate) fn from_state(state: wire::SessionState, own_level: u32) -> Self {
-        let restarts = Feature::Alone.is_in(state.level.min(own_level));
+    pub(crate) fn from_state(state: wire::SessionState) -> Self {
         Self {
             autonomy: Some(Autonomy {
-                restarts,
-                boots: restarts && state.boots_alone,
+                restarts: true,
+                boots: state.boots_alone,
                 stores_secrets: state.stores_secrets,
             }),
             connected: true,

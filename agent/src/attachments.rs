@@ -142,6 +142,6 @@ async fn ask_once(
 fn is_final(code: tonic::Code) -> bool {
     matches!(
         code,
-        tonic::Code::InvalidArgument | tonic::Code::PermissionDenied | tonic::Code::Unimplemented
+        tonic::Code::InvalidArgument | tonic::Code::PermissionDenied
     )
 }

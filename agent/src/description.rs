@@ -31,7 +31,6 @@ pub(crate) async fn hello(
     description.issuer_public_key = credentials.issuer.public_key.clone();
     Ok(Hello {
         description: codec::encode(&description).into(),
-        reads_packed: true,
         reads_parts: true,
         reads_compact: true,
         seen_version: 0,

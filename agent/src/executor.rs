@@ -245,7 +245,7 @@ pub trait Controller: Send + 'static {
         MountSet::default()
     }
 
-    /// Returns whether all writable volumes are among these, which is all that older managers understand.
+    /// Returns whether all writable volumes are among these.
     fn has_shared_volumes(&self) -> bool {
         false
     }

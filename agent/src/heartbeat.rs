@@ -5,25 +5,20 @@
 //! cannot tell a stall of its own process from a dead peer, and under load, thousands of new
 //! sessions would prolong the stall.
 
-use std::error::Error as _;
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream, PollNext};
-use futures::{Stream, StreamExt};
+use futures::Stream;
+use futures::stream::{self, PollNext};
 use shoal_kit::silence::Silence;
 use shoal_proto::wire::agent_message::Message;
-use shoal_proto::wire::{
-    AgentMessage, AllowsImageRequest, Heartbeat, HeartbeatAnswer, SessionState,
-};
+use shoal_proto::wire::{AgentMessage, Heartbeat, HeartbeatAnswer, SessionState};
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::attachments::Client;
 
 /// Time that a manager of a small cluster has for its answer. The rest of a node's time until it is suspect is
 /// enough to connect to another manager.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Period until the manager names one, and the time between two probes.
+/// Period until the manager names one.
 const FIRST_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time between two heartbeats.
@@ -44,8 +39,6 @@ impl Period {
 pub(crate) struct Heartbeats {
     period: watch::Sender<Period>,
     heard: Silence,
-    /// The answers to probes; `None` if the manager answers heartbeats.
-    probes: Option<BoxStream<'static, ()>>,
 }
 
 impl Heartbeats {
@@ -56,7 +49,6 @@ impl Heartbeats {
                 stretch: Duration::ZERO,
             }),
             heard: Silence::begin(),
-            probes: None,
         }
     }
 
@@ -69,20 +61,11 @@ impl Heartbeats {
         stream::select_with_strategy(beats, messages, |(): &mut ()| PollNext::Left)
     }
 
-    /// Begins to watch a manager that has accepted the session. Its release is not known yet.
-    pub(crate) fn watch(&mut self, client: &Client) {
-        self.hear();
-        self.probes = Some(stream::unfold(client.clone(), probe).boxed());
-    }
-
     /// Adopts the manager's settings.
     pub(crate) fn follow(&mut self, state: &SessionState) {
         let millis = state.heartbeat_period_ms.clamp(20, 3_600_000);
         self.period
             .send_modify(|period| period.configured = Duration::from_millis(millis));
-        if state.answers_heartbeats {
-            self.probes = None;
-        }
     }
 
     /// Adopts the time that a large cluster adds to the period.
@@ -101,15 +84,9 @@ impl Heartbeats {
     pub(crate) async fn silence(&mut self, slack: Duration) {
         let limit = self.period.borrow().total() + ANSWER + slack;
         loop {
-            let probes = &mut self.probes;
-            tokio::select! {
-                biased;
-                Some(()) = async { probes.as_mut()?.next().await } => self.hear(),
-                () = tokio::time::sleep_until(self.heard.end(limit)) => {
-                    if !self.heard.is_excused(limit) {
-                        return;
-                    }
-                }
+            tokio::time::sleep_until(self.heard.end(limit)).await;
+            if !self.heard.is_excused(limit) {
+                return;
             }
         }
     }
@@ -134,20 +111,10 @@ async fn next_beat(
     Some((AgentMessage { message }, period))
 }
 
-/// Managers below level 3 answer no heartbeats. They refuse this empty request at once, which shows that they live.
-async fn probe(mut client: Client) -> Option<((), Client)> {
-    loop {
-        tokio::time::sleep(FIRST_PERIOD).await;
-        let answer = client.allows_image(AllowsImageRequest::default()).await;
-        // A status with a source comes from the transport, not from the manager.
-        if answer.err().is_none_or(|status| status.source().is_none()) {
-            return Some(((), client));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,6 @@ use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::image::{ImageAssignments, ImageNames, ImageNeed, ImageReport};
-use shoal_proto::level::Feature;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
     AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest, FindImageResponse,
@@ -37,7 +36,6 @@ impl AgentHandle {
     pub async fn image_senders(&self, image: &str) -> Vec<ImageSender> {
         let senders = match self.find_image(image).await {
             Ok(answer) => answer.senders,
-            // Managers of older releases do not know the request.
             Err(status) => {
                 let reason = status.message();
                 tracing::info!(image, reason, "cannot ask for nodes with the image");
@@ -70,13 +68,8 @@ impl AgentHandle {
 
     /// Passes this node's image assignments to `latest` until the agent stops.
     pub async fn watch_images(&self, latest: &watch::Sender<Option<ImageAssignments>>) {
-        let mut session = self.session();
         let mut current = self.current_manager();
-        while session
-            .wait_for(|info| Feature::ClusterImages.is_in(info.level))
-            .await
-            .is_ok()
-        {
+        loop {
             let manager = current.borrow_and_update().clone();
             let following = async {
                 if let Some(manager) = manager
@@ -114,7 +107,7 @@ impl AgentHandle {
     /// Returns the cluster's need for each image, in the same order. `None` means that no kept revision names it.
     ///
     /// # Errors
-    /// Fails if no manager answers in time, or the manager is of an older release.
+    /// Fails if no manager answers in time.
     pub async fn image_needs(
         &self,
         images: &[ImageNames],
@@ -165,7 +158,7 @@ impl AgentHandle {
             let reason = status.message();
             tracing::debug!(%node, reason, "cannot ask whether the node may load an image");
         }
-        permission(answer)
+        answer.ok().map(|answer| answer.allowed)
     }
 }
 
@@ -183,37 +176,4 @@ async fn follow(
         latest.send_replace(Some(assignments));
     }
     Ok(())
-}
-
-/// Reads the answer to the question whether a node may load an image.
-fn permission(answer: Result<AllowsImageResponse, Status>) -> Option<bool> {
-    match answer {
-        Ok(answer) => Some(answer.allowed),
-        // During an upgrade, the manager may be of an older release, which lets every node of the cluster
-        // load the images that this node offers. Once all managers are upgraded, this node sends nothing
-        // without their permission. The release of the other node does not matter.
-        Err(status) if status.code() == Code::Unimplemented => Some(true),
-        Err(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_manager_of_an_older_release_is_not_needed_for_a_permission() {
-        for allowed in [true, false] {
-            let answer = AllowsImageResponse { allowed };
-            assert_eq!(permission(Ok(answer)), Some(allowed));
-        }
-        let old = Status::unimplemented("unknown method");
-        assert_eq!(permission(Err(old)), Some(true));
-        for status in [
-            Status::permission_denied("removed"),
-            Status::deadline_exceeded("no manager answers"),
-        ] {
-            assert_eq!(permission(Err(status)), None);
-        }
-    }
 }

@@ -8,11 +8,8 @@
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::agent::SessionInfo;
 use crate::executor::{Controller, End};
 
 /// A task that does not listen after this time counts as running.
@@ -45,22 +42,20 @@ pub(crate) struct Listening {
     listens: Option<bool>,
     /// `None` before the first look.
     since: Option<Instant>,
-    session: watch::Receiver<SessionInfo>,
 }
 
 impl Listening {
-    pub(crate) fn new(is_awaited: bool, session: watch::Receiver<SessionInfo>) -> Self {
+    pub(crate) fn new(is_awaited: bool) -> Self {
         Self {
             is_awaited,
             listens: Some(false),
             since: None,
-            session,
         }
     }
 
     /// Begins with a restarted container. It is awaited if the former run has listened.
     pub(crate) fn reset(&mut self) {
-        *self = Self::new(self.is_expected(), self.session.clone());
+        *self = Self::new(self.is_expected());
     }
 
     pub(crate) fn is_expected(&self) -> bool {
@@ -109,12 +104,7 @@ impl Listening {
         controller: &mut impl Controller,
     ) -> Result<Option<End>, Failure> {
         while self.listens == Some(false) {
-            // The managers would drop an earlier report, and never get another one.
-            let is_stored = |info: &SessionInfo| Feature::Listening.is_in(info.level);
-            let is_time = async {
-                drop(self.session.wait_for(is_stored).await);
-                tokio::time::sleep(self.pause(RUNNING_PAUSES)).await;
-            };
+            let is_time = tokio::time::sleep(self.pause(RUNNING_PAUSES));
             tokio::select! {
                 biased;
                 end = controller.wait() => return end.map(Some),

@@ -62,15 +62,11 @@ impl AgentHandle {
         };
         match self.ask_manager(question).await {
             Ok(report) => Ok(report.body.into()),
-            Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
-                ErrorKind::NotImplemented,
-                "the manager needs an upgrade",
-            )),
             Err(status) => Err(Failure::unavailable(status.message())),
         }
     }
 
-    /// Returns those of the services that the cluster has removed. A manager of an older release names none.
+    /// Returns those of the services that the cluster has removed.
     pub async fn find_removed(
         &self,
         services: &BTreeSet<ServiceId>,
@@ -81,7 +77,6 @@ impl AgentHandle {
         };
         match self.ask_manager(question).await {
             Ok(removed) => Ok(removed.ids.iter().flat_map(|id| id.parse()).collect()),
-            Err(status) if status.code() == Code::Unimplemented => Ok(BTreeSet::new()),
             Err(status) => Err(Failure::unavailable(status.message())),
         }
     }
@@ -89,7 +84,7 @@ impl AgentHandle {
     /// Returns the users and rights that the cluster has for the registries of its nodes.
     ///
     /// # Errors
-    /// Fails if no manager answers in time, or if the manager is of an older release.
+    /// Fails if no manager answers in time.
     pub async fn registry_access(&self) -> Result<RegistryAccessResponse, Failure> {
         let question = |mut manager: DispatcherClient<FormatChannel>| async move {
             manager.registry_access(RegistryAccessRequest {}).await

@@ -11,7 +11,7 @@ use shoal_kit::reason;
 use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::old::packed;
+use shoal_proto::level::{OLDEST_LEVEL, TooOld};
 use shoal_proto::parts::{self, Parts};
 use shoal_proto::sparse::Sparse;
 use shoal_proto::time::Timestamp;
@@ -68,12 +68,12 @@ pub(crate) enum SessionError {
     Silent,
     #[error("cannot join the parts of a message of the manager")]
     Parts(#[from] parts::DecodeError),
-    #[error("cannot decode a message of the manager")]
-    Malformed(#[from] codec::DecodeError),
     #[error("cannot read the assignments of the manager")]
     Unpacking(#[from] shoal_proto::compact::UnpackError),
     #[error(transparent)]
     Behind(Unusable),
+    #[error(transparent)]
+    Level(#[from] TooOld),
 }
 
 pub(crate) struct Context<'a, E: Executor> {
@@ -155,7 +155,7 @@ pub(crate) async fn run<E: Executor>(
     let described =
         description::hello(&**context.executor, context.options, context.started_at).await;
     let hello = described.map_err(SessionError::Describe)?;
-    let channel = CallFormat::first(context.options.level).on(channel);
+    let channel = CallFormat::oldest(context.options.level).on(channel);
     let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     send(&sender, context.first_message(&hello)).await?;
@@ -169,7 +169,7 @@ pub(crate) async fn run<E: Executor>(
     context.reporter.rewind();
     context.current_manager.send_replace(Some(client.clone()));
     let mut subscriptions = Subscriptions::new(Arc::clone(context.executor), client.clone());
-    heartbeats.watch(&client);
+    heartbeats.hear();
     let mut reader = shoal_proto::compact::Reader::default();
     let mut parts = Parts::default();
     let _description = context.follow_description(hello, sender.clone());
@@ -197,17 +197,14 @@ pub(crate) async fn run<E: Executor>(
                         heartbeats.stretch(&answer);
                         *context.slack = Duration::from_millis(answer.slack_ms.min(60_000));
                     }
+                    Some(FromManager::Session(state)) if state.level < OLDEST_LEVEL => {
+                        return Err(TooOld::Cluster(state.level).into());
+                    }
                     Some(FromManager::Session(state)) => {
                         heartbeats.follow(&state);
                         follow_differences(context.worker, &sender, state.managers_differ).await?;
                         context.log_return();
-                        context.info.send_replace(SessionInfo::from_state(state, context.options.level));
-                    }
-                    Some(FromManager::Assignments(bytes)) => {
-                        apply(context.worker, &sender, codec::decode(&bytes)?).await?;
-                    }
-                    Some(FromManager::Packed(packed)) => {
-                        apply(context.worker, &sender, packed::unpack(&packed)?).await?;
+                        context.info.send_replace(SessionInfo::from_state(state));
                     }
                     Some(FromManager::Compact(mut compact)) => {
                         compact.parts.retain(|_| context.executor.needs_network_contents());

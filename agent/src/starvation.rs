@@ -7,11 +7,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use shoal_proto::level::Feature;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-
-use crate::agent::SessionInfo;
 
 /// A task starves from this many kills within [`WINDOW`], until a whole window has passed without a kill.
 const REPEATED: usize = 3;
@@ -24,17 +21,15 @@ pub(crate) struct Starvation {
     kills: VecDeque<Instant>,
     /// `None` unless the task starves.
     until: Option<Instant>,
-    session: watch::Receiver<SessionInfo>,
 }
 
 impl Starvation {
     /// `is_known` tells whether an earlier agent has reported that the task starves.
-    pub(crate) fn new(is_known: bool, session: watch::Receiver<SessionInfo>) -> Self {
+    pub(crate) fn new(is_known: bool) -> Self {
         Self {
             seen: 0,
             kills: VecDeque::new(),
             until: is_known.then(|| Instant::now() + WINDOW),
-            session,
         }
     }
 
@@ -47,9 +42,6 @@ impl Starvation {
         let Some(mut counter) = counter else {
             return std::future::pending().await;
         };
-        // The managers would drop an earlier report, and never get another one.
-        let is_stored = |info: &SessionInfo| Feature::Upkeep.is_in(info.level);
-        drop(self.session.wait_for(is_stored).await);
 
         let was_present = self.is_present();
         while self.is_present() == was_present {
@@ -95,13 +87,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_kills_are_reported_once_and_end_after_a_calm_hour() {
-        let info = SessionInfo {
-            level: 5,
-            ..SessionInfo::default()
-        };
-        let (_session, session) = watch::channel(info);
         let counter = watch::Sender::new(0);
-        let mut starvation = Starvation::new(false, session);
+        let mut starvation = Starvation::new(false);
 
         // Each line has new kills, the minutes after them, and the report in that time.
         for (kills, minutes, report) in [

@@ -36,7 +36,7 @@ async fn carry(
     id: String,
 ) -> Result<(), String> {
     let channel = (options.dialer)(manager).map_err(|failure| failure.message)?;
-    let mut client = DispatcherClient::new(CallFormat::first(options.level).on(channel));
+    let mut client = DispatcherClient::new(CallFormat::oldest(options.level).on(channel));
     let (carrier, request) = Carrier::calling(id);
     let answer = client.accept_stream(request).await;
     let answer = answer.map_err(|status| reason::describe(&status))?;

@@ -124,8 +124,8 @@ impl<C: Controller> Actor<C> {
         life.has_run = stored.is_some();
         Self {
             life,
-            listening: Listening::new(task.awaits_port, shared.session.clone()),
-            starvation: Starvation::new(task.status.is_starving, shared.session.clone()),
+            listening: Listening::new(task.awaits_port),
+            starvation: Starvation::new(task.status.is_starving),
             delay: RestartDelay::new(&task),
             wanted,
             is_leaving: false,

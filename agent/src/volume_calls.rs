@@ -6,7 +6,6 @@ use shoal_kit::entropy::Entropy;
 use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::volume::VolumeReport;
 use shoal_proto::wire::ControlMessage;
 use tokio::sync::watch;
@@ -40,7 +39,7 @@ impl AgentHandle {
         request.permit(self.volumes.clone()).await
     }
 
-    /// Keeps and reports the volumes while the cluster's level has them. A restore can lower the level.
+    /// Keeps and reports the volumes from the first session on.
     pub(crate) async fn run_volumes(
         self,
         disk: Arc<dyn VolumeDisk>,
@@ -48,19 +47,11 @@ impl AgentHandle {
         entropy: Entropy,
     ) {
         let mut session = self.session();
-        let has_volumes = |level| Feature::Volumes.is_in(level);
-        while session
-            .wait_for(|info| has_volumes(info.level))
-            .await
-            .is_ok()
-        {
-            tokio::select! {
-                biased;
-                _ = session.wait_for(|info| !has_volumes(info.level)) => {}
-                () = keeper::run(Arc::clone(&disk), state.clone()) => return,
-                () = self.report_volumes(&entropy) => return,
-            }
-            state.send_modify(|state| state.view = None);
+        drop(session.wait_for(|info| !info.session_id.is_empty()).await);
+        tokio::select! {
+            biased;
+            () = keeper::run(disk, state) => {}
+            () = self.report_volumes(&entropy) => {}
         }
     }
 

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use shoal_proto::level::Feature;
 use shoal_proto::wire::{DigestRequest, DigestResponse};
 use tokio::time::Instant;
 
@@ -131,7 +130,7 @@ impl Inner {
             let index = self.raft.cell().load().index();
             let is_due =
                 agreed != Some(index) || self.raft.view().agreement != Agreement::default();
-            if is_due && self.store().allows(Feature::Digests) {
+            if is_due {
                 agreed = self.compare_with_all().await.then_some(index);
             }
             tokio::time::sleep_until(self.raft.pace.next(PERIOD)).await;

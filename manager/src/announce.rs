@@ -20,7 +20,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use shoal_kit::backoff::Backoff;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::wire::{AnnounceRequest, AnnounceResponse, Member};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -148,15 +147,13 @@ impl Inner {
                 self.dispatcher.disowned.cancel();
                 None
             }
-            // A manager of an older release learns the address from the raft group.
-            Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
+            Err(_) => None,
         }
     }
 
     /// Returns whether the daemon that announces `claimed` is a copy of the manager at `known`.
     async fn is_twin(&self, node: NodeId, known: SocketAddr, claimed: SocketAddr) -> bool {
-        let store = self.store();
-        if known.ip() == claimed.ip() || !store.allows(Feature::Upkeep) {
+        if known.ip() == claimed.ip() {
             return false;
         }
 

@@ -51,7 +51,7 @@ const NOT_LEADER: &str = "this manager is not the leader";
 pub(crate) struct Forwarded {
     pub(crate) id: [u8; 16],
     pub(crate) request: Arc<ControlRequest>,
-    /// The author of the revisions that the request makes; empty if it has none. Older leaders skip the field.
+    /// The author of the revisions that the request makes; empty if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) author: String,
     #[serde(default, skip_serializing_if = "Note::is_empty")]
@@ -368,7 +368,8 @@ impl Inner {
                         () = self.stop.cancelled() => return Err(no_manager()),
                         waited = tokio::time::timeout_at(deadline, applied) => waited,
                     };
-                    return waited.map_err(|_| lags_behind());
+                    waited.map_err(|_| lags_behind())?;
+                    return self.await_usable_level().await;
                 }
                 Err(reason) => reason,
             };

@@ -68,24 +68,6 @@ pub(crate) fn message(message: Message) -> Box<ManagerMessage> {
     })
 }
 
-/// The shortest form of assignments that an agent reads.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Form {
-    Plain,
-    Packed,
-    Compact,
-}
-
-impl Form {
-    const fn of(hello: &shoal_proto::wire::Hello) -> Self {
-        match (hello.reads_compact, hello.reads_packed) {
-            (true, _) => Self::Compact,
-            (false, true) => Self::Packed,
-            (false, false) => Self::Plain,
-        }
-    }
-}
-
 /// An open session, as seen by the rest of the manager.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionHandle {
@@ -94,7 +76,6 @@ pub(crate) struct SessionHandle {
     pub(crate) outbound: Outbound,
     /// The reason for closing the session. It is set only once.
     pub(crate) closing: watch::Sender<Option<Status>>,
-    pub(crate) form: Form,
     /// The latest description that the node sent.
     pub(crate) description: Arc<NodeDescription>,
     /// Remote address of the connection.

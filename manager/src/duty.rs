@@ -94,9 +94,9 @@ async fn write(manager: &ManagerHandle, request: ControlRequest) -> Result<(), F
         .map(drop)
 }
 
-/// The plan of a duty that has one job in each period, if its condition holds.
-fn once_if(condition: bool, running: &[()]) -> Vec<()> {
-    Vec::from_iter((condition && running.is_empty()).then_some(()))
+/// The plan of a duty that has one job in each period.
+fn once(running: &[()]) -> Vec<()> {
+    Vec::from_iter(running.is_empty().then_some(()))
 }
 
 struct Driver<D: Duty> {

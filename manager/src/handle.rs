@@ -166,8 +166,7 @@ impl ManagerHandle {
         join_all(parsed.map(|member| self.with_level(member))).await
     }
 
-    /// Asks a manager for its level during an upgrade, because older managers drop the level from the
-    /// descriptions of nodes.
+    /// Asks a manager for its level during an upgrade. Its node describes itself only once it has a session.
     async fn with_level(&self, mut status: MemberStatus) -> MemberStatus {
         if status.reachable && self.local().level() < self.inner.options.level {
             let member = RaftMember {
@@ -201,6 +200,10 @@ impl ManagerHandle {
     /// Explains why agents get no session at this manager, for a manager that cannot open one itself.
     /// Returns `None` if another manager leads, because the next attempt then succeeds.
     pub fn explain_no_session(&self) -> Option<String> {
+        if let Err(too_old) = self.local().check_level() {
+            return Some(too_old.to_string());
+        }
+
         let view = self.inner.raft.view();
         let reason = match (&view.failure, view.leader) {
             (Some(failure), _) => failure,
@@ -369,7 +372,7 @@ impl ManagerHandle {
         self.inner.service_logs(tasks, options)
     }
 
-    /// Opens a byte stream to the executor of a node. Fails if the node has no session, or an older release.
+    /// Opens a byte stream to the executor of a node. Fails if the node has no session.
     pub async fn connect_node(&self, node: NodeId) -> Result<ByteStream, Failure> {
         self.inner.connect_node(node).await
     }

@@ -91,22 +91,17 @@ impl Inner {
             };
             let acted = Arc::new(AtomicBool::new(false));
             let mut loops = JoinSet::new();
-            loops.spawn(Arc::clone(&self).run_reconcile(term, Arc::clone(&acted)));
-            loops.spawn(Arc::clone(&self).run_membership(term));
-            loops.spawn(orphans::run(Arc::clone(&self), term));
             loops.spawn(Arc::clone(&self).run_levels(term));
-            loops.spawn(rotation::run(Arc::clone(&self), term));
-            loops.spawn(lost_nodes::run(Arc::clone(&self)));
-            let manager = ManagerHandle {
-                inner: Arc::clone(&self),
-                term: Some(term),
+            let leading = async {
+                self.until_usable_level().await;
+                self.start_loops(&mut loops, term, &acted);
+                first_panic(&mut loops).await
             };
-            duty::start(&mut loops, &manager);
             let mut ended = self.raft.views();
             let panic = tokio::select! {
                 () = self.stop.cancelled() => return,
                 _ = ended.wait_for(|view| !view.leads || view.term != term) => None,
-                error = first_panic(&mut loops) => Some(error),
+                error = leading => Some(error),
             };
             loops.shutdown().await;
             if let Some(error) = panic {
@@ -120,6 +115,19 @@ impl Inner {
                 tracing::info!(term, "this manager is not the leader any more");
             }
         }
+    }
+
+    fn start_loops(self: &Arc<Self>, loops: &mut JoinSet<()>, term: u64, acted: &Arc<AtomicBool>) {
+        loops.spawn(Arc::clone(self).run_reconcile(term, Arc::clone(acted)));
+        loops.spawn(Arc::clone(self).run_membership(term));
+        loops.spawn(orphans::run(Arc::clone(self), term));
+        loops.spawn(rotation::run(Arc::clone(self), term));
+        loops.spawn(lost_nodes::run(Arc::clone(self)));
+        let manager = ManagerHandle {
+            inner: Arc::clone(self),
+            term: Some(term),
+        };
+        duty::start(loops, &manager);
     }
 
     /// Plans until the leadership ends. Sets `acted` once a majority has accepted this leader.

@@ -13,6 +13,9 @@
 //!
 //! The second step ends the way back, so the leader checks the setting `shoal.hold-level` just before it.
 //!
+//! Below [`OLDEST_LEVEL`], that entry is the only one that a leader writes. Its other
+//! loops, all requests and all sessions wait for it.
+//!
 //! A manager changes its level only by a restart, and announces itself after each start
 //! ([`crate::announce`]). So the leader does not poll a manager that has answered.
 
@@ -26,17 +29,20 @@ use shoal_kit::backoff::Backoff;
 use shoal_kit::call_format::caller_level;
 use shoal_kit::reason::describe;
 use shoal_kit::{blocking, folder_format};
-use shoal_manager_core::store::newer;
+use shoal_manager_core::store::newer::requests;
+use shoal_manager_core::store::{Store, migrate};
+use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::HOLD_LEVEL;
-use shoal_proto::level::{FIRST_LEVEL, check_manager};
+use shoal_proto::level::{FIRST_LEVEL, OLDEST_LEVEL, TooOld, check_manager};
 use shoal_proto::wire::LevelRequest;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use crate::inner::{Inner, ManagerOptions, unavailable};
 use crate::peers::Lane;
 use crate::raft::node::View;
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
+use crate::revive;
 
 /// Time limit for the answer of a manager, and for the entry with the new level.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -50,6 +56,18 @@ impl ManagerOptions {
     /// Fails if the cluster folder needs a newer release.
     pub(crate) fn check_folder(&self) -> Result<(), Failure> {
         Ok(folder_format::check(&self.data_dir, self.level)?)
+    }
+
+    /// Fails if the files have a held level that is too old. Such a manager stays off, because it would stop the
+    /// managers of the previous release as soon as it led them.
+    pub(crate) async fn check_old_files(&self) -> Result<(), Failure> {
+        if folder_format::read(&self.data_dir)? >= OLDEST_LEVEL {
+            return Ok(());
+        }
+        // The start itself reports damaged files, and repairs some.
+        revive::inspect(self)
+            .await
+            .map_or(Ok(()), |store| refuse_held(&store))
     }
 
     /// Stores a level as the format of the cluster folder, so that older releases refuse the folder. Fails
@@ -73,11 +91,46 @@ impl ManagerOptions {
     }
 }
 
+/// Fails if the user holds a level at which this release cannot work.
+pub(crate) fn refuse_held(store: &Store) -> Result<(), Failure> {
+    match store.check_level() {
+        Err(held @ TooOld::Held(_)) => Err(held.into()),
+        _ => Ok(()),
+    }
+}
+
 fn refuse_below(supported: u32, needed: u32) -> Result<(), Status> {
     check_manager(supported, needed).map_err(|low| Status::failed_precondition(low.to_string()))
 }
 
 impl Inner {
+    /// Waits until the cluster has a level at which this release works.
+    pub(crate) async fn until_usable_level(&self) {
+        let mut states = self.raft.cell().subscribe_to_cluster();
+        while self.store().check_level().is_err() && states.changed().await.is_ok() {}
+    }
+
+    /// Fails if the cluster stays below that level. The level rises within moments, unless it is held or a manager is off.
+    pub(crate) async fn await_usable_level(&self) -> Result<(), Failure> {
+        let check = || self.raft.cell().load().store.check_level();
+        if let Err(TooOld::Cluster(_)) = check() {
+            let waiting = tokio::time::timeout(ANSWER, self.until_usable_level());
+            self.stop.run_until_cancelled(waiting).await;
+        }
+        Ok(check()?)
+    }
+
+    /// Fails if the level of the cluster lacks a request, which an older leader could not even decode. The level may
+    /// have just risen, so only a current store can refuse.
+    pub(crate) async fn check_request(&self, request: &ControlRequest) -> Result<(), Failure> {
+        let store = self.store();
+        if store.check_level().is_ok() && requests::check(&store, request).is_ok() {
+            return Ok(());
+        }
+        self.linearize().await?;
+        requests::check(&self.store(), request)
+    }
+
     /// Fails if the calling manager does not support the level of the cluster. This happens if someone puts
     /// old files back together with an old release.
     pub(crate) fn check_caller_level<T>(&self, request: &Request<T>) -> Result<(), Status> {
@@ -119,7 +172,6 @@ impl Inner {
         let mut peer = peer.map_err(|error| Failure::internal(&error))?;
         let reason = match tokio::time::timeout(ANSWER, peer.level(request)).await {
             Ok(Ok(answer)) => return Ok(answer.into_inner().supported),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(FIRST_LEVEL),
             Ok(Err(status)) => describe(&status),
             Err(_) => "no answer in time".to_owned(),
         };
@@ -199,7 +251,7 @@ impl Inner {
             time: self.now(),
             fence: term,
             request: None,
-            changes: newer::raise(&self.store(), level),
+            changes: migrate::raise(&self.store(), level),
         };
         match self.raft.propose(body, ANSWER).await {
             Ok(Outcome::Applied { .. }) => {

@@ -39,7 +39,6 @@ mod manager;
 mod member_file;
 mod membership;
 mod memory;
-mod old;
 mod peer_service;
 mod peers;
 pub mod raft;

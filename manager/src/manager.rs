@@ -106,7 +106,7 @@ impl Manager {
     }
 
     /// Starts the manager of this node from its files. Fails if the node is not a manager, the port
-    /// cannot be bound, or the files belong to other keys or to a newer release.
+    /// cannot be bound, or the files belong to other keys, to a newer release, or to an old level that is held.
     pub async fn start(options: ManagerOptions) -> Result<Self, Failure> {
         options.check_folder()?;
         let file = MemberFile::load(&options.raft_dir()).map_err(|error| internal(&error))?;
@@ -123,6 +123,7 @@ impl Manager {
             )));
         }
 
+        options.check_old_files().await?;
         let manager = Self::launch(options, file.raft_id, false).await?;
         let inner = Arc::clone(&manager.handle.inner);
         let recovered = async {
@@ -484,7 +485,7 @@ async fn ask_one_to_join(
         let request = JoinRaftRequest {
             addr: addr.to_owned(),
         };
-        client_over(channel, CallFormat::first(options.level))
+        client_over(channel, CallFormat::oldest(options.level))
             .join_raft(request)
             .await
             .map(tonic::Response::into_inner)

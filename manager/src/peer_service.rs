@@ -219,7 +219,7 @@ impl ManagerPeer for PeerService {
         let rpc: VoteRequest<TypeConfig> = decode(&message.body)?;
         self.check_sender(node, &rpc.vote)?;
         let candidate = rpc.vote.leader_id.voted_for;
-        self.0.raft.pace.asked(candidate, &message);
+        self.0.raft.pace.asked(candidate);
         let result = raft
             .vote(rpc)
             .await
@@ -236,7 +236,7 @@ impl ManagerPeer for PeerService {
         let rpc: VoteRequest<TypeConfig> = decode(&message.body)?;
         self.check_sender(node, &rpc.vote)?;
         let candidate = rpc.vote.leader_id.voted_for;
-        self.0.raft.pace.asked(candidate, &message);
+        self.0.raft.pace.asked(candidate);
         let mut result = raft
             .pre_vote(rpc)
             .await
@@ -505,15 +505,6 @@ impl ManagerPeer for PeerService {
         self.current_manager(&request)?;
         let origin = self.0.origin_of_tag(&request.get_ref().tag);
         Ok(Response::new(FindTagResponse { origin }))
-    }
-
-    async fn retire_tag(
-        &self,
-        request: Request<RetireTagRequest>,
-    ) -> Result<Response<RetireTagResponse>, Status> {
-        self.current_manager(&request)?;
-        self.0.retire_tag_here(request.get_ref()).await;
-        Ok(Response::new(RetireTagResponse {}))
     }
 
     async fn describe_tag(

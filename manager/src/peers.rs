@@ -12,7 +12,6 @@ use shoal_kit::call_format::{CallFormat, FormatChannel};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialError, DialOptions};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::wire::manager_peer_client::ManagerPeerClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -164,12 +163,6 @@ impl Peers {
         self.state.get_or_init(|| Arc::clone(state));
     }
 
-    pub(crate) fn cluster_level(&self) -> u32 {
-        self.state
-            .get()
-            .map_or(FIRST_LEVEL, |state| state.load().store.level())
-    }
-
     fn name(&self, node: NodeId) -> String {
         self.state
             .get()
@@ -245,8 +238,10 @@ impl Peers {
             }
         };
         drop(channels);
-        let mut format = CallFormat::first(self.level);
-        format.format = self.cluster_level();
+        let mut format = CallFormat::oldest(self.level);
+        if let Some(state) = self.state.get() {
+            format.format = format.format.max(state.load().store.level());
+        }
         Ok(client_over(channel, format))
     }
 

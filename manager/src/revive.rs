@@ -45,6 +45,7 @@ use crate::autolock;
 use crate::backup::Backup;
 use crate::handle::ManagerHandle;
 use crate::inner::ManagerOptions;
+use crate::level::refuse_held;
 use crate::manager::Manager;
 use crate::member_file::MemberFile;
 use crate::raft::database;
@@ -86,7 +87,7 @@ impl Manager {
         let (state, is_complete) = if database::is_lost(&options.raft_dir().join("log")) {
             (read_without_log(options).await?, false)
         } else {
-            read_state(options).await?
+            read_state(options, &options.raft_dir()).await?
         };
         let loss = (!is_complete).then(|| recovery::describe_loss(&state.store));
         replace_group(options, state, None, None, false).await?;
@@ -158,6 +159,8 @@ async fn replace_group(
     present: Option<Store>,
     is_new_site: bool,
 ) -> Result<(), Failure> {
+    refuse_held(&state.store)?;
+
     options.adopt_level(state.store.level()).await?;
     // A new manager is locked before its disk gets any state.
     if !options.raft_dir().exists() && options.unlock_key().is_none() {
@@ -172,8 +175,26 @@ async fn replace_group(
     writing.await.map_err(|error| internal(&error))?
 }
 
-/// Reads the state from the newest snapshot and the log of a stopped manager. Also returns whether the log is complete.
-async fn read_state(options: &ManagerOptions) -> Result<(State, bool), Failure> {
+/// Returns the store of a stopped manager without changing its files. Opening a log writes to it, so this opens a copy.
+pub(crate) async fn inspect(options: &ManagerOptions) -> Result<Store, Failure> {
+    let copy = options.data_dir.with_extension("inspected");
+    let copying = || {
+        std::fs::create_dir_all(&copy)?;
+        let files = ["log", "journal"].map(|name| (options.raft_dir().join(name), copy.join(name)));
+        let mut present = files.iter().filter(|(from, _)| from.exists());
+        present.try_for_each(|(from, to)| std::fs::copy(from, to).map(drop))
+    };
+    let read = match copying() {
+        Ok(()) => read_state(options, &copy).await,
+        Err(error) => Err(internal(&error)),
+    };
+    std::fs::remove_dir_all(&copy).map_err(|error| internal(&error))?;
+    Ok(read?.0.store)
+}
+
+/// Reads the state from the newest snapshot of a stopped manager and the log in `log_dir`. Also returns whether the log
+/// is complete.
+async fn read_state(options: &ManagerOptions, log_dir: &Path) -> Result<(State, bool), Failure> {
     let mut backoff = Backoff::new(
         Duration::from_millis(10),
         Duration::from_millis(500),
@@ -182,7 +203,8 @@ async fn read_state(options: &ManagerOptions) -> Result<(State, bool), Failure> 
     let mut attempts = 0;
     let (mut log, mut state, is_complete) = loop {
         let source = options.clone();
-        let opening = shoal_kit::blocking::run(move || open(&source));
+        let path = log_dir.join("log");
+        let opening = shoal_kit::blocking::run(move || open(&source, &path));
         match opening.await.map_err(|error| internal(&error))? {
             Ok(opened) => break opened,
             Err(failure) if attempts == OPENINGS || failure.kind != ErrorKind::Internal => {
@@ -255,11 +277,10 @@ async fn read_without_log(options: &ManagerOptions) -> Result<State, Failure> {
     Ok(state)
 }
 
-fn open(options: &ManagerOptions) -> Result<(LogStore, State, bool), Failure> {
+fn open(options: &ManagerOptions, path: &Path) -> Result<(LogStore, State, bool), Failure> {
     let keyring = open_keyring(options)?;
-    let path = options.raft_dir().join("log");
     let open =
-        |on_damage| LogStore::open_with(&path, Arc::clone(&keyring), &options.disk, on_damage);
+        |on_damage| LogStore::open_with(path, Arc::clone(&keyring), &options.disk, on_damage);
     let consent = options.raft_dir().join(CONSENT);
     let (log, is_complete) = match open(OnDamage::Fail) {
         Ok(log) => (log, true),

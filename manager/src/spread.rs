@@ -15,7 +15,7 @@
 //!   registry.
 //! - A sender asks its manager whether the other node may have the image ([`Inner::allows_image`]).
 //!   Signed permits in the answer of the leader would save this question. But they would stay valid
-//!   after a task or a node was removed, and nodes of older releases could not show any.
+//!   after a task or a node was removed.
 //! - The leader keeps this in memory only. After a change of the leader, the tree begins again with
 //!   the nodes that have the whole image.
 //! - A node offers only images that a manager has asked for, or that it loads for a task itself.
@@ -216,7 +216,6 @@ impl Inner {
                 image: image.to_owned(),
             };
             let answer = tokio::time::timeout(ANSWER, client?.image_holders(request)).await;
-            // Managers of older releases do not know this request.
             Some(answer.ok()?.ok()?.into_inner().node_ids)
         });
         let (mut holders, others) =

@@ -49,10 +49,7 @@ impl Inner {
         let answer = tokio::time::timeout(OPEN_TIMEOUT * 2, client.relay_stream(request))
             .await
             .map_err(|_| "the manager with its session does not answer")?
-            .map_err(|status| match status.code() {
-                Code::Unimplemented => "the manager with its session needs an upgrade".to_owned(),
-                _ => describe(&status),
-            })?;
+            .map_err(|status| describe(&status))?;
 
         let (opened, carried) = byte_stream::pair();
         self.carry(carrier, carried, answer.into_inner());

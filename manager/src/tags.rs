@@ -25,15 +25,12 @@ use crate::inner::Inner;
 use crate::peers::{Lane, PeerClient};
 
 /// Time limit for the answer of another manager.
-pub(crate) const ANSWER: Duration = Duration::from_secs(2);
+const ANSWER: Duration = Duration::from_secs(2);
 
 /// Knows the images of a node. The node on which a manager runs implements this.
 pub trait LocalTags: Send + Sync {
     /// Returns how a tag came to this node; `None` if the node has no image under it.
     fn origin(&self, tag: &str) -> Option<TagOrigin>;
-
-    /// Forgets the age of a tag that is at least `age` old.
-    fn retire<'a>(&'a self, tag: &'a str, age: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// Returns the digest and the platform under which other nodes can load the image with a tag.
     fn describe<'a>(&'a self, tag: &'a str) -> BoxFuture<'a, Result<TaggedImage, Failure>>;
@@ -151,8 +148,7 @@ impl ManagerHandle {
         }
 
         let image = descriptor(self.describe_tag(node, name).await?);
-        if !self.inner.retire_instead_of_storing(name, search).await
-            && let Some(tag) = search.to_store(name, &image)
+        if let Some(tag) = search.to_store(name, &image)
             && let Err(failure) = self.control(ControlRequest::StoreTag(Box::new(tag))).await
         {
             // The answer is right all the same, and the next search stores the tag.
@@ -173,11 +169,7 @@ impl ManagerHandle {
                 tag: tag.to_owned(),
             };
             let answer = tokio::time::timeout(ANSWER, client?.find_tag(request)).await;
-            match answer.ok()? {
-                Ok(answer) => Some((node, answer.into_inner().origin)),
-                Err(status) if status.code() == Code::Unimplemented => Some((node, None)),
-                Err(_) => None,
-            }
+            Some((node, answer.ok()?.ok()?.into_inner().origin))
         });
         let answers = join_all(answers).await;
         let is_complete = answers.iter().all(Option::is_some);

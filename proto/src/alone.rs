@@ -6,7 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::Feature;
 use crate::object::{Cluster, Task, TaskStatus};
 use crate::spec::{NodeRole, RestartCondition};
 
@@ -65,8 +64,8 @@ pub enum Obstacle {
 impl Cluster {
     /// Returns whether nodes store their assignments, to start their tasks after a boot without a manager.
     pub fn boots_alone(&self) -> bool {
-        let default = Feature::Alone.is_in(self.first_level);
-        Feature::Alone.is_in(self.level) && self.spec.boots_alone.unwrap_or(default)
+        // An upgrade must not put assignments on further disks, so older clusters have to ask for it.
+        self.spec.boots_alone.unwrap_or(self.first_level >= 5)
     }
 
     /// Returns whether the stored assignments of a node with this desired role include secrets and the keys of routes.
@@ -111,14 +110,13 @@ mod tests {
     use crate::extension::{BOOT_ALONE, Extended, STORE_SECRETS};
     use crate::spec::ClusterSpec;
 
-    fn cluster(first_level: u32, level: u32, labels: &[(&str, &str)]) -> Cluster {
+    fn cluster(first_level: u32, labels: &[(&str, &str)]) -> Cluster {
         let mut spec = ClusterSpec::default();
         for (label, value) in labels {
             spec.labels.insert((*label).to_owned(), (*value).to_owned());
         }
         Cluster {
             first_level,
-            level,
             spec: spec.with_extensions().unwrap(),
             ..Cluster::default()
         }
@@ -126,11 +124,10 @@ mod tests {
 
     #[test]
     fn only_new_clusters_boot_alone_by_default() {
-        assert!(cluster(5, 5, &[]).boots_alone());
-        assert!(!cluster(5, 5, &[(BOOT_ALONE, "false")]).boots_alone());
-        assert!(!cluster(4, 5, &[]).boots_alone());
-        assert!(cluster(4, 5, &[(BOOT_ALONE, "true")]).boots_alone());
-        assert!(!cluster(4, 4, &[(BOOT_ALONE, "true")]).boots_alone());
+        assert!(cluster(5, &[]).boots_alone());
+        assert!(!cluster(5, &[(BOOT_ALONE, "false")]).boots_alone());
+        assert!(!cluster(4, &[]).boots_alone());
+        assert!(cluster(4, &[(BOOT_ALONE, "true")]).boots_alone());
     }
 
     #[test]
@@ -143,7 +140,7 @@ mod tests {
             (&[all], true, [true, true]),
             (&[all, (BOOT_ALONE, "false")], false, [false, false]),
         ] {
-            let mut cluster = cluster(5, 5, labels);
+            let mut cluster = cluster(5, labels);
             cluster.spec.auto_lock_managers = is_locked;
             let roles = [NodeRole::Manager, NodeRole::Worker];
             let found = roles.map(|role| cluster.stores_secrets_on(role));

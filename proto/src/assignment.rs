@@ -32,7 +32,7 @@ pub enum AssignmentKey {
     Endpoint(NetworkId, EndpointOwner),
     /// The name and virtual IP address of a service on a network of this node.
     Service(NetworkId, ServiceId),
-    /// A node on an encrypted network of this node. Older nodes get no such network.
+    /// A node on an encrypted network of this node.
     Peer(NetworkId, NodeId),
     /// The ports that a service publishes on every node.
     Published(ServiceId),
@@ -71,9 +71,7 @@ pub enum AssignmentItem {
     Task(Arc<Task>),
     /// The connection of a plain container on this node to a network.
     Attachment(Arc<Attachment>),
-    /// Only for nodes with `Feature::Volumes`.
     Volume(VolumeRecord),
-    /// Only for nodes with `Feature::Routes`, as the next two items are.
     Proxy(Arc<ProxyRecord>),
     Route(Arc<RouteRecord>),
     Certificate(Arc<CertificateRecord>),
@@ -259,7 +257,7 @@ pub struct PublishedRecord {
     pub service: ServiceId,
     /// Ports published in ingress mode on all addresses.
     pub ports: Vec<PortConfig>,
-    /// Ports published in ingress mode on some addresses. Older nodes skip this field, and so keep them closed.
+    /// Ports published in ingress mode on some addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scoped_ports: Vec<PortConfig>,
 }

@@ -241,7 +241,7 @@ pub struct Target {
     pub restic: Arc<ServiceSpec>,
     /// The user's password. It also seals the cluster's state, so no worker gets it.
     pub password: Hidden,
-    /// Empty unless a change of `password` has yet to remove their keys. Needs `Feature::PasswordChanges`.
+    /// Empty unless a change of `password` has yet to remove their keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_passwords: Vec<Hidden>,
     /// A second password of the repository, for the nodes.
@@ -254,8 +254,7 @@ pub struct Target {
     pub time_zone: Option<String>,
     pub keep: Retention,
     pub has_state: bool,
-    /// Restic's id; empty for a target of release 0.4 until its next run. Like the following fields, it needs
-    /// `Feature::SoundBackups`.
+    /// Restic's id; empty for a target of release 0.4 until its next run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repository_id: String,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -295,8 +294,7 @@ pub struct Protection {
     pub service: String,
     /// By the number of the slot, or by the node of a global service. The cluster has one part for each target.
     pub parts: BTreeMap<String, Part>,
-    /// By the id of the repository. Only the cluster's record has these, and they outlast their target. Like the
-    /// following fields, they need `Feature::SoundBackups`.
+    /// By the id of the repository. Only the cluster's record has these, and they outlast their target.
     #[serde(skip_serializing_if = "is_default")]
     pub inspections: BTreeMap<String, Inspection>,
     /// Times of the last trial restores, by the id of the snapshot.
@@ -328,7 +326,7 @@ pub enum Chore {
     Copy,
     /// Removes the backups of a target that no retention keeps.
     Prune,
-    /// Checks the repository of a target. Needs `Feature::SoundBackups`.
+    /// Checks the repository of a target.
     Check,
 }
 
@@ -346,8 +344,7 @@ pub struct Runs {
     /// `None` unless the last run has failed.
     pub failure: Option<FailedRuns>,
     pub is_late: bool,
-    /// Id of the repository that has the backups; empty if that is the present one of the target. Like the following
-    /// fields, it needs `Feature::SoundBackups`.
+    /// Id of the repository that has the backups; empty if that is the present one of the target.
     #[serde(skip_serializing_if = "is_default")]
     pub repository_id: String,
     /// Whether the repository may lack the backups of earlier runs, because it was replaced or repaired.
@@ -409,8 +406,7 @@ pub enum BackupRequest {
         /// Time of the copy, which the user has accepted.
         at: Timestamp,
     },
-    /// Accepts that the volumes of a service have lost a protection. This request and `Finding` need
-    /// `Feature::SoundBackups`.
+    /// Accepts that the volumes of a service have lost a protection.
     Accept {
         service: ServiceId,
         /// `None` accepts the end of all protection, and also empty volumes, anonymous volumes and lost writes.
@@ -425,7 +421,7 @@ pub enum BackupRequest {
         node: NodeId,
         at: Timestamp,
     },
-    /// Records a step in a change of a target's password. Only leaders with `Feature::PasswordChanges` decode it.
+    /// Records a step in a change of a target's password.
     Password {
         name: String,
         password: Hidden,

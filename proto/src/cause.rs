@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::object::TaskStatus;
 use crate::task_state::TaskState;
 
-/// Error of a task whose container has failed its health check. Managers below level 3 compare this text.
+/// Error of a task whose container has failed its health check.
 pub const UNHEALTHY: &str = "task: unhealthy container";
-/// Message of a task that had to leave its node. Managers below level 3 compare this text.
+/// Message of a task that had to leave its node.
 pub const EVICTED: &str = "stopped by the constraint enforcer";
 /// Beginning of the error of a task whose node could not get the image. These are dockerd's words.
 const NO_IMAGE: &str = "No such image";
@@ -31,7 +31,7 @@ pub enum Cause {
 pub const ADDRESS_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
 
 impl TaskStatus {
-    /// Returns the cause of the task's trouble. Agents and stores below level 3 have only texts, which are
+    /// Returns the cause of the task's trouble. Statuses that were stored below level 3 have only texts, which are
     /// translated here.
     pub fn cause(&self) -> Option<Cause> {
         if self.cause.is_some() {

@@ -111,24 +111,4 @@ mod tests {
             assert_eq!((policy.window_given, policy.shown_window()), (false, shown));
         }
     }
-
-    #[test]
-    fn older_builds_read_restart_policies_of_this_one() {
-        for (seconds, window_given) in [(0, false), (0, true), (50, true)] {
-            let window = Duration::from_secs(seconds);
-            let policy = RestartPolicy {
-                max_attempts: 3,
-                window,
-                window_given,
-                ..RestartPolicy::default()
-            };
-            let read: OlderPolicy = decode(&encode(&policy)).expect("for an older build");
-            assert_eq!(read, older(seconds));
-            assert_eq!(
-                decode::<RestartPolicy>(&encode(&policy)).expect("its own"),
-                policy
-            );
-            assert_eq!(policy.shown_window(), window_given.then_some(window));
-        }
-    }
 }

@@ -299,7 +299,7 @@ pub enum Report {
         /// session now.
         session_manager: u64,
     },
-    /// The heartbeats of a node have stopped. Needs `Feature::SuspectNodes`.
+    /// The heartbeats of a node have stopped.
     NodeSilent {
         id: NodeId,
         /// Whether the time to return is over. The leader may still keep the node suspect.
@@ -317,7 +317,7 @@ pub enum Report {
         /// session now.
         session_manager: u64,
     },
-    /// A second machine uses the identity of a node, or with `None` no longer does. Needs `Feature::Upkeep`.
+    /// A second machine uses the identity of a node, or with `None` no longer does.
     NodeTwin {
         id: NodeId,
         addr: Option<std::net::IpAddr>,

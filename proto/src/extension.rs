@@ -3,8 +3,8 @@
 //! ## Adding a setting
 //! 1. Add its field to `spec/service.rs` or `spec/cluster.rs`. The codec must omit the default.
 //! 2. Add its row to `extension/service.rs` or `extension/cluster.rs`. The row says whether the value is
-//!    secret, and what a deployer may set. Give its label a `Feature` of the unreleased level in
-//!    `old/settings.rs`; a new feature goes into `level.rs`.
+//!    secret, and what a deployer may set. Give its label a `Feature` in `extension/below.rs`;
+//!    a new feature goes into `level.rs`.
 //! 3. Set the field in the sample of `manager/core/src/store/newer/bytes.rs`.
 //! 4. Run the tests of `shoal-manager-core` and `shoal-cli` with `SHOAL_BLESS=1`. They write the
 //!    bytes of the level and `deploy/docs/reference/settings.md`.
@@ -19,6 +19,7 @@
 
 pub mod access;
 pub mod backups;
+mod below;
 mod cluster;
 pub mod host;
 pub mod images;
@@ -28,6 +29,7 @@ pub mod routes;
 mod row;
 mod service;
 
+pub use self::below::{Below, OldLabel};
 // With globs, the label of a new row needs no entry here.
 pub use self::cluster::*;
 pub use self::misplaced::{misplaced, repeated};

@@ -32,7 +32,6 @@ pub mod job;
 pub mod level;
 pub mod note;
 pub mod object;
-pub mod old;
 pub mod parts;
 pub mod platform;
 pub mod problem;

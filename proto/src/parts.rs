@@ -56,7 +56,10 @@ mod tests {
     fn messages_of_every_size_arrive_whole_and_once() {
         let mut parts = Parts::default();
         for size in (PART_BYTES - 6..PART_BYTES).chain([0, 2 * PART_BYTES - 4, 1 << 20]) {
-            let content = Message::Assignments((0..=250).cycle().take(size).collect());
+            let content = Message::Compact(crate::wire::PackedAssignments {
+                own: (0..=250).cycle().take(size).collect(),
+                parts: Vec::new(),
+            });
             let message = Some(content.clone());
             let sent = split(ManagerMessage { message });
             assert!(sent.iter().all(|part| part.encoded_len() < PART_BYTES + 16));

@@ -71,19 +71,6 @@ impl Kind {
         self.names().0
     }
 
-    /// Returns whether managers of release 0.4 cannot decode the kind.
-    pub const fn is_of_level_5(self) -> bool {
-        matches!(
-            self,
-            Self::Twin
-                | Self::Unwritable
-                | Self::NodeMemory
-                | Self::Processes
-                | Self::MemoryLimit
-                | Self::Requests
-        )
-    }
-
     /// Returns the name of the kind, and the type of its objects.
     const fn names(self) -> (&'static str, &'static str) {
         match self {

@@ -152,7 +152,7 @@ pub struct NodeCounts {
     pub process: u64,
     /// Time since the start of the process.
     pub uptime: Duration,
-    /// Whether the process counts outcomes. Those of release 0.4 do not.
+    /// Set by every process, because release 0.5 ignores the outcomes otherwise.
     pub has_outcomes: bool,
     pub services: BTreeMap<ServiceId, ServiceCounts>,
 }

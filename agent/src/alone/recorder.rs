@@ -12,7 +12,6 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentSet};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Task;
 use shoal_proto::spec::RegistryAuth;
 use tokio::sync::{Notify, watch};
@@ -23,6 +22,9 @@ use super::folder::{self, Stored};
 use super::roster::Standing;
 use super::{Autonomy, LoneState, Storage};
 use crate::agent::{AgentOptions, Local, SessionInfo};
+
+/// The level that has introduced the present format of the stored set.
+const FORMAT: u32 = 5;
 
 /// Period in which a node shows that it is running.
 const RENEWAL: Duration = Duration::from_mins(10);
@@ -164,7 +166,7 @@ impl Local {
                 .iter()
                 .filter_map(|(id, one)| Some((*id, one.run?)));
             let stored = Stored {
-                format: Feature::Alone.level(),
+                format: FORMAT,
                 written_at,
                 addr,
                 has_secrets,

@@ -20,7 +20,6 @@ use shoal_manager::ca::{CaConfig, Founding};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::RegistryAccessResponse;
@@ -192,9 +191,7 @@ impl Member {
             }),
         };
         let agent_options = AgentOptions {
-            storage: Feature::Alone
-                .is_in(options.machine.level())
-                .then_some(storage),
+            storage: Some(storage),
             own_manager: Arc::new(move || hosting.manager_for_session(started)),
             dialer: Arc::new(move |addr: &str| {
                 let path = dialling.path_to(addr);

@@ -38,7 +38,6 @@ use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::spec::{ImagePolicy, NodeRole};
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::RegistryAccessResponse;
@@ -672,7 +671,7 @@ fn member_status(member: &Member, recovery_loss: Option<String>) -> LocalNodeSta
     let level = match &manager {
         Some(manager) => Some(manager.local().level()),
         None if session.session_id.is_empty() => None,
-        None => Some(session.level.max(FIRST_LEVEL)),
+        None => Some(session.level),
     };
     let lacks_session = !session.connected && !session.error.is_empty();
     let error = manager

@@ -305,20 +305,6 @@ impl ImageStore {
         self.inner.protected.store(Arc::new(names));
     }
 
-    /// Forgets the age of a tag that is at least `age` old, because another node has given the tag to a newer
-    /// image. Blocks the calling thread.
-    ///
-    /// # Errors
-    /// Fails if the disk cannot be written.
-    pub fn retire_tag(&self, tag: &Reference, age: Duration) -> Result<(), Failure> {
-        self.inner.change(|catalog| {
-            if self.age_of_tag(tag).is_some_and(|own| own >= age) {
-                catalog.given.remove(tag);
-            }
-            Ok(())
-        })
-    }
-
     /// Checks an image, and restores damaged parts of which this node has another copy. `seen` collects
     /// the parts that are intact, so that images with common parts are checked faster. Blocks the calling
     /// thread.

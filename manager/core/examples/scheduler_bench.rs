@@ -292,14 +292,10 @@ fn tell(title: &str, what: &str, hub: &mut Hub, store: &Store) {
         .iter()
         .map(|(_, message)| message.put_count())
         .sum();
-    let (bytes, encoding) = timed(|| {
-        let sizes = messages.iter().map(|(_, message)| message.encode().len());
-        sizes.sum::<usize>()
-    });
     let (packed_bytes, packing) = timed(|| {
         let sizes = messages
             .iter()
-            .map(|(_, message)| message.pack())
+            .map(|(_, message)| message.compact())
             .map(|packed| {
                 packed.own.len() + packed.parts.iter().map(|part| part.len()).sum::<usize>()
             });
@@ -307,10 +303,9 @@ fn tell(title: &str, what: &str, hub: &mut Hub, store: &Store) {
     });
     println!(
         "{title}: {what} told to {} nodes, {items} items with {} MB; computed in {computing:?}, packed in \
-         {packing:?}; for older agents {} MB, encoded in {encoding:?}",
+         {packing:?}",
         messages.len(),
-        packed_bytes / 1_000_000,
-        bytes / 1_000_000
+        packed_bytes / 1_000_000
     );
 }
 

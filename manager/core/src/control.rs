@@ -149,7 +149,7 @@ pub fn plan_request(
     context: Context<'_>,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
-    crate::store::old::requests::check(store, request)?;
+    crate::store::newer::requests::check(store, request)?;
 
     let now = context.now;
     match request {

@@ -37,7 +37,7 @@ use shoal_proto::object::Task;
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
-use crate::network::{encryption, old};
+use crate::network::encryption;
 use crate::slot::restraint::restraint;
 use crate::store::{Event, Store};
 
@@ -143,7 +143,6 @@ impl Needs {
                 .networks
                 .extend(store.ingress_network().map(|network| network.id));
         }
-        needs.networks.retain(|id| old::admits(store, *id, node));
 
         needs
     }
@@ -500,9 +499,6 @@ fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = store.network_members(network).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    if encryption::tunnel_of(store, network).is_some() {
-        nodes.retain(|node| old::admits(store, network, *node));
-    }
 
     nodes
 }

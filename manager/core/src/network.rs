@@ -9,5 +9,4 @@ pub mod allocator;
 pub mod certificates;
 pub mod encryption;
 pub mod hosts;
-pub(crate) mod old;
 pub mod routes;

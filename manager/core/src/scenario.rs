@@ -12,7 +12,6 @@ mod hosts;
 mod interruptions;
 mod job;
 mod known_volumes;
-mod levels;
 mod listening;
 mod moves;
 mod named;

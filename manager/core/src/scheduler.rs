@@ -30,7 +30,6 @@ mod home;
 mod moving;
 mod named;
 mod node;
-mod old;
 mod pressure;
 pub(crate) mod reclaim;
 mod target;
@@ -105,13 +104,6 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId], reservatio
     }
 }
 
-fn needs_of(store: &Store, task: &Task) -> Needs {
-    Needs {
-        release: old::Release::of(store, task),
-        ..Needs::of(task)
-    }
-}
-
 /// Returns the only node for a task: that of its global slot, or the one that a rebalancing has chosen. If the
 /// slot's old task is gone, any node is better than a wait.
 fn bound_node(store: &Store, task: &Task) -> Option<NodeId> {
@@ -123,7 +115,7 @@ fn bound_node(store: &Store, task: &Task) -> Option<NodeId> {
 
 /// Returns whether a task that has no addresses yet would get a node after the stop of `old`.
 pub(crate) fn fits_after(store: &Store, task: &Task, old: &Task, now: Timestamp) -> bool {
-    let needs = needs_of(store, task);
+    let needs = Needs::of(task);
     let mut cluster = Cluster::observe(store);
     cluster.enter_group(store, task.service_id, task.spec_version, now);
     let mut nodes = cluster
@@ -155,7 +147,7 @@ fn place_group(
         return;
     }
 
-    let needs = needs_of(&draft.store, first);
+    let needs = Needs::of(first);
     cluster.enter_group(&draft.store, service, first.spec_version, draft.now);
     let (bound, unbound): (Vec<&Arc<Task>>, Vec<_>) = tasks
         .iter()

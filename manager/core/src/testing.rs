@@ -13,6 +13,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::{
     AttachmentId, ClusterId, IdSource, NetworkId, NodeId, SequentialIds, ServiceId, TaskId,
 };
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::{
     Attachment, Cluster, ContainerStatus, ManagerMember, Node, NodeDescription, NodeState,
     NodeStatus, Service, Task, TaskStatus,
@@ -33,7 +34,7 @@ use crate::report::diagnosis::Diagnosis;
 use crate::report::health::ServiceHealth;
 use crate::report::problems::{self, Outside};
 use crate::store::change::Change;
-use crate::store::newer::{LEVEL, restrict};
+use crate::store::newer::restrict;
 use crate::store::{Restore, Store};
 
 /// The behaviour of a simulated container.

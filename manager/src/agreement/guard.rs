@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
-use shoal_proto::level::Feature;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -50,13 +49,7 @@ impl Inner {
         request: &mut AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), Status> {
         let leader = request.vote.leader_id.voted_for;
-        let applied = {
-            let state = self.raft.cell().load();
-            state
-                .applied
-                .filter(|_| state.store.allows(Feature::Digests))
-        };
-        let Some(applied) = applied else {
+        let Some(applied) = self.raft.cell().load().applied else {
             return Ok(());
         };
 
@@ -84,7 +77,7 @@ impl Inner {
     async fn check_leader(&self, leader: u64) {
         let checked = *self.comparisons.leader_checked.lock();
         let is_recent = checked.is_some_and(|(id, at)| id == leader && at.elapsed() < PERIOD);
-        if !is_recent && self.store().allows(Feature::Digests) {
+        if !is_recent {
             let index = self.raft.cell().load().index();
             let _ = timeout(FIRST_LOOK, self.compare_with(leader, index)).await;
             *self.comparisons.leader_checked.lock() = Some((leader, Instant::now()));

@@ -208,7 +208,6 @@ impl Inner {
         if token.role == NodeRole::Manager {
             self.level_for_new_manager(request.level)?;
         }
-        old::check_joiner(cluster, request.level)?;
 
         let node = Node {
             id,

@@ -20,7 +20,6 @@ use shoal_kit::identity::Issuer;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Change;
 use shoal_proto::error::chain;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, Node, RootCa};
 
 use super::{CaError, with_tokens};
@@ -42,8 +41,7 @@ pub fn awaited_nodes<'a>(store: &'a Store, ca: &RootCa) -> Result<Vec<&'a Arc<No
             return trusting.is_none() && node.status.is_responsive();
         }
 
-        // Older releases report the first root as their issuer, whichever has signed.
-        let Some(known) = trusting.filter(|_| node.supports(Feature::RootRotation)) else {
+        let Some(known) = trusting else {
             return true;
         };
         let is_renewed =
@@ -111,7 +109,6 @@ async fn store_step(inner: &Inner, cluster: Cluster, term: u64) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::level::LEVEL;
     use shoal_proto::object::{LimitedToken, NodeDescription, Root, RootRotation};
     use shoal_proto::time::Timestamp;
 
@@ -121,14 +118,13 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
 
     /// Returns the next step of a cluster whose only node has reported these facts.
-    fn step(cluster: &Cluster, trusted: &RootCa, issuer: &Root, level: u32) -> Option<Cluster> {
+    fn step(cluster: &Cluster, trusted: &RootCa, issuer: &Root) -> Option<Cluster> {
         let issuer = Issuer::of(&issuer.certificate_pem).unwrap();
         let node = Node {
             description: Some(NodeDescription {
                 trust_root_pem: trusted.trust_pem(),
                 issuer_subject: issuer.subject,
                 issuer_public_key: issuer.public_key,
-                level,
                 ..NodeDescription::default()
             }),
             ..Node::default()
@@ -158,19 +154,18 @@ mod tests {
             limited_tokens: vec![LimitedToken::default()],
             ..Cluster::default()
         };
-        assert_eq!(step(&first, &before, &old, LEVEL), None);
-        assert_eq!(step(&first, &rotating(1), &old, LEVEL), None);
+        assert_eq!(step(&first, &before, &old), None);
+        assert_eq!(step(&first, &rotating(1), &old), None);
 
-        let second = step(&first, &first.root_ca, &old, LEVEL).unwrap();
+        let second = step(&first, &first.root_ca, &old).unwrap();
         assert_eq!(second.root_ca.roots(), [new.clone(), old.clone()]);
         assert_ne!(second.root_ca.worker_token, before.worker_token);
         assert!(second.limited_tokens.is_empty());
-        assert_eq!(step(&second, &second.root_ca, &old, LEVEL), None);
-        assert_eq!(step(&second, &first.root_ca, &new, LEVEL), None);
-        assert_eq!(step(&second, &second.root_ca, &new, 2), None);
+        assert_eq!(step(&second, &second.root_ca, &old), None);
+        assert_eq!(step(&second, &first.root_ca, &new), None);
 
-        let last = step(&second, &second.root_ca, &new, LEVEL).unwrap();
+        let last = step(&second, &second.root_ca, &new).unwrap();
         assert_eq!(last.root_ca.trust_pem(), new.certificate_pem);
-        assert_eq!(step(&last, &last.root_ca, &new, LEVEL), None);
+        assert_eq!(step(&last, &last.root_ca, &new), None);
     }
 }

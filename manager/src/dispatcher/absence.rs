@@ -15,7 +15,6 @@ use shoal_manager_core::store::Store;
 use shoal_proto::control::Report;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::time::Timestamp;
@@ -50,12 +49,9 @@ pub(super) fn slack(store: &Store) -> Duration {
 }
 
 /// Returns the time that agents add to the period of their heartbeats, so that a large cluster keeps its managers
-/// less busy. Managers of a lower level would not wait for so long.
+/// less busy.
 pub(super) fn stretch(store: &Store) -> Duration {
-    let cluster = store
-        .cluster()
-        .filter(|_| store.allows(Feature::SuspectNodes));
-    cluster.map_or(Duration::ZERO, |cluster| {
+    store.cluster().map_or(Duration::ZERO, |cluster| {
         stretch_for(store.nodes().len(), &cluster.spec)
     })
 }
@@ -115,8 +111,6 @@ pub(super) struct Limits {
     pub(super) stretch: Duration,
     /// When this manager was last overloaded; `None` if it never was.
     pub(super) overloaded_at: Option<Instant>,
-    /// Whether the level of the cluster can store that a node is suspect.
-    pub(super) has_suspects: bool,
 }
 
 impl Limits {
@@ -134,7 +128,6 @@ impl Limits {
                 .stretch
                 .observe(stretch(store), Instant::now()),
             overloaded_at: inner.dispatcher.overload.last(),
-            has_suspects: store.allows(Feature::SuspectNodes),
         }
     }
 
@@ -152,35 +145,22 @@ impl Limits {
 
         if now < due.suspect {
             None
-        } else if self.has_suspects && !node.status.silent {
+        } else if !node.status.silent {
             Some(Verdict::Suspect)
         } else {
             (now >= due.down + self.slack).then_some(Verdict::Down)
         }
     }
+}
 
+impl Verdict {
     /// Returns the report of a silent node whose last session was with `session_manager`.
-    pub(super) fn report(
-        &self,
-        id: NodeId,
-        verdict: Verdict,
-        message: String,
-        session_manager: u64,
-    ) -> Report {
-        if self.has_suspects {
-            Report::NodeSilent {
-                id,
-                is_overdue: verdict == Verdict::Down,
-                message,
-                session_manager,
-            }
-        } else {
-            Report::NodeGone {
-                id,
-                state: NodeState::Down,
-                message,
-                session_manager,
-            }
+    pub(super) fn report(self, id: NodeId, message: String, session_manager: u64) -> Report {
+        Report::NodeSilent {
+            id,
+            is_overdue: self == Self::Down,
+            message,
+            session_manager,
         }
     }
 }
@@ -215,7 +195,6 @@ pub(super) const DEFAULTS: Limits = Limits {
     slack: Duration::ZERO,
     stretch: Duration::ZERO,
     overloaded_at: None,
-    has_suspects: true,
 };
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::ca::service::{due_role, removed};
-use crate::dispatcher::Form;
 use crate::dispatcher::allowance::Allowance;
 use crate::dispatcher::{OUTBOUND, Outbound, flood, message};
 use crate::inner::Inner;
@@ -48,7 +47,6 @@ pub(crate) enum Command {
         node: NodeId,
         session: u64,
         outbound: Outbound,
-        form: Form,
     },
     /// The session ended.
     Detach { node: NodeId, session: u64 },
@@ -57,7 +55,6 @@ pub(crate) enum Command {
 struct Attached {
     session: u64,
     outbound: Outbound,
-    form: Form,
     /// The session state that the agent knows.
     state: (Arc<Common>, Own),
 }
@@ -241,10 +238,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
 /// would go down while a large set is still on its way.
 async fn catch_up(inner: Arc<Inner>, node: NodeId, attached: Attached) {
     let Attached {
-        session,
-        outbound,
-        form,
-        ..
+        session, outbound, ..
     } = attached;
     let room = tokio::time::timeout(CATCH_UP, outbound.reserve_many(OUTBOUND));
     let has_room = matches!(inner.stop.run_until_cancelled(room).await, Some(Ok(Ok(_))));
@@ -254,7 +248,6 @@ async fn catch_up(inner: Arc<Inner>, node: NodeId, attached: Attached) {
                 node,
                 session,
                 outbound,
-                form,
             })
             .await;
     } else if let Some(live) = inner.dispatcher.sessions().current(node, session) {
@@ -354,7 +347,6 @@ impl HubTask {
                 node,
                 session,
                 outbound,
-                form,
             } => {
                 // A newer session of the same node may have replaced this one before the command
                 // arrived.
@@ -380,7 +372,6 @@ impl HubTask {
                     Attached {
                         session,
                         outbound,
-                        form,
                         state: (common, own),
                     },
                 );
@@ -392,13 +383,7 @@ impl HubTask {
     }
 
     fn send_set(&mut self, node: NodeId, set: &Assignments) {
-        let message = match self.attached.get(&node).map(|to| to.form) {
-            Some(Form::Compact) => Message::Compact(set.compact()),
-            Some(Form::Packed) => Message::Packed(set.pack()),
-            Some(Form::Plain) => Message::Assignments(set.encode().into()),
-            None => return,
-        };
-        self.send(node, message);
+        self.send(node, Message::Compact(set.compact()));
     }
 
     fn send(&mut self, node: NodeId, content: Message) {

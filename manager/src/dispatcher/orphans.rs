@@ -142,7 +142,7 @@ pub(crate) async fn run(inner: Arc<Inner>, term: u64) {
             if let Some(verdict) = limits.verdict(node, due, now)
                 && reported.is_due(node.id, verdict, now)
             {
-                reports.push(limits.report(node.id, verdict, MESSAGE.to_owned(), sign.manager));
+                reports.push(verdict.report(node.id, MESSAGE.to_owned(), sign.manager));
             }
         }
         if !reports.is_empty()

@@ -142,7 +142,6 @@ impl DispatcherService {
             id: self.0.dispatcher.new_session_id(),
             outbound,
             closing: watch::Sender::new(None),
-            form: super::Form::of(&hello),
             description,
             addr,
             confirmed_level: None,
@@ -156,16 +155,11 @@ impl DispatcherService {
             handle,
             expires,
             admission: Some(admission),
-            answers_heartbeats: hello.reads_parts,
             stretch: Duration::ZERO,
         };
         tokio::spawn(session.run(inbound));
         let messages = ReceiverStream::new(receiver).map_ok(|message| *message);
-        Ok(if hello.reads_parts {
-            messages.map(in_parts).flat_map(stream::iter).boxed()
-        } else {
-            messages.boxed()
-        })
+        Ok(messages.map(in_parts).flat_map(stream::iter).boxed())
     }
 }
 

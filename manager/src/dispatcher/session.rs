@@ -74,7 +74,6 @@ pub(crate) struct Session {
     pub(crate) expires: Option<Timestamp>,
     /// Held until the node is stored as ready.
     pub(crate) admission: Option<OwnedSemaphorePermit>,
-    pub(crate) answers_heartbeats: bool,
     /// The longest time that the agent adds to its period.
     pub(crate) stretch: Duration,
 }
@@ -216,7 +215,7 @@ impl Session {
     /// Any message shows the agent that this manager lives, so an answer takes no place in a queue that has others.
     fn answer_heartbeat(&mut self) {
         let outbound = &self.handle.outbound;
-        if self.answers_heartbeats && outbound.capacity() == OUTBOUND {
+        if outbound.capacity() == OUTBOUND {
             let store = &self.inner.raft.cell().load().store;
             let due = self.inner.now().after(self.inner.heartbeat_period());
             self.stretch = stretch(store);
@@ -316,7 +315,6 @@ impl Session {
             node: self.node,
             session: self.handle.id,
             outbound: self.handle.outbound.clone(),
-            form: self.handle.form,
         };
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub.send(command).await;

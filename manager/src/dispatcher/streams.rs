@@ -62,7 +62,6 @@ impl Dispatcher {
         let session = self
             .responsive_session(node)
             .ok_or_else(|| Status::not_found(NOT_CONNECTED))?;
-        crate::old::check_streams(session.description.level)?;
 
         let (_awaited, call) = self.streams.expect((node, id.to_string()));
         let opened = async {

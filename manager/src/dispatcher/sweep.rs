@@ -246,7 +246,7 @@ async fn act(
             (Verdict::Suspect | Verdict::Down, None) => {
                 let message =
                     absence.map_or_else(|| NOT_BACK.to_owned(), |absence| absence.message);
-                limits.report(node, verdict, message, inner.raft.id())
+                verdict.report(node, message, inner.raft.id())
             }
             // The node has come or gone while the other managers were asked.
             _ => continue,

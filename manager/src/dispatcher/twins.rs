@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use shoal_kit::ca_client::NODE_TWIN;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeDescription};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -76,7 +75,7 @@ pub(super) fn check(
     description: &NodeDescription,
 ) -> Result<(), Status> {
     let store = inner.store();
-    let is_judged = store.allows(Feature::Upkeep) && id != inner.node_id();
+    let is_judged = id != inner.node_id();
     let node = store.node(id);
     let Some(node) = node.filter(|node| is_judged && is_newcomer(node, addr, description)) else {
         return Ok(());

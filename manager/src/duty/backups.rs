@@ -13,7 +13,6 @@ use shoal_manager_core::store::Store;
 use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::time::Timestamp;
 
 pub use self::check::{check, compare, repair};
@@ -22,7 +21,7 @@ pub use self::reporter::Reporter;
 pub use self::restore::{Found, restore, try_out};
 pub use self::run::{STATE, perform, pseudo_item, size};
 pub use self::tags::{output_name, snapshot, snapshots};
-use super::{Duty, Work, once_if, write};
+use super::{Duty, Work, once, write};
 
 /// Keeps the records of the runs and the choice of standby nodes up to date.
 #[derive(Default)]
@@ -32,8 +31,8 @@ impl Duty for Review {
     const NAME: &str = "review of backups";
     type Job = ();
 
-    fn due(store: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
-        once_if(store.allows(Feature::Backups), running)
+    fn due(_: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
+        once(running)
     }
 
     fn acts_outside((): &()) -> bool {

@@ -6,7 +6,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-use super::{Duty, Work, once_if, write};
+use super::{Duty, Work, once, write};
 use crate::handle::ManagerHandle;
 
 #[derive(Default)]
@@ -17,7 +17,7 @@ impl Duty for Decisions {
     type Job = ();
 
     fn due(_: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
-        once_if(true, running)
+        once(running)
     }
 
     fn acts_outside((): &()) -> bool {

@@ -7,11 +7,10 @@ use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::problem::ProblemRequest;
 use shoal_proto::time::Timestamp;
 
-use super::{Duty, Work, once_if, write};
+use super::{Duty, Work, once, write};
 use crate::handle::{ManagerHandle, MemberStatus};
 
 /// Returns the managers that have a vote, each with its fault.
@@ -35,8 +34,8 @@ impl Duty for Ledger {
     const NAME: &str = "record of problems";
     type Job = ();
 
-    fn due(store: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
-        once_if(store.allows(Feature::Problems), running)
+    fn due(_: &Store, _: Timestamp, running: &[()]) -> Vec<()> {
+        once(running)
     }
 
     fn acts_outside((): &()) -> bool {

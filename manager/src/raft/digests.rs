@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use shoal_proto::level::Feature;
 
 use crate::raft::state::State;
 
@@ -16,9 +15,7 @@ pub(crate) struct Digests(Mutex<VecDeque<(u64, u64)>>);
 
 impl Digests {
     pub(super) fn note(&self, state: &State) {
-        if let Some(id) = state.applied
-            && state.store.allows(Feature::Digests)
-        {
+        if let Some(id) = state.applied {
             // Entries of different leaders differ, even if they change nothing.
             self.push(
                 id.index,

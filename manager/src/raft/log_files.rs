@@ -11,7 +11,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_proto::flaw::Flaw;
 
 use crate::raft::database::{Disk, io_error};
-use crate::raft::old::journal::EPOCH;
+use crate::raft::journal::EPOCH;
 use crate::raft::pace::DiskDelays;
 
 const ENTRIES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("entries");

@@ -21,7 +21,6 @@ use serde::de::DeserializeOwned;
 use shoal_kit::blocking;
 use shoal_kit::reason::describe;
 use shoal_proto::codec;
-use shoal_proto::level::Feature;
 use shoal_proto::wire::RaftMessage;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -186,12 +185,10 @@ impl PeerLink {
             Method::Vote | Method::PreVote => RPCTypes::Vote,
             Method::TransferLeader => RPCTypes::TransferLeader,
         };
-        let is_streamed =
-            lane == Lane::Entries && Feature::EntryStreams.is_in(self.peers.cluster_level());
         let stream = Arc::clone(&self.stream);
         let sending = async move {
             match method {
-                Method::Entries | Method::Heartbeat if is_streamed => {
+                Method::Entries | Method::Heartbeat if lane == Lane::Entries => {
                     stream.exchange(client, message).await.map(Response::new)
                 }
                 Method::Entries | Method::Heartbeat => client.append_entries(message).await,

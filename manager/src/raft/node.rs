@@ -28,6 +28,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager_core::store::newer;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::OLDEST_LEVEL;
 use shoal_proto::spec::RaftSpec;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -213,7 +214,7 @@ pub enum ProposeError {
     /// The entry may have been written, or may still be written.
     #[error("the result is unknown: {0}")]
     Unknown(String),
-    /// The core is not running. The entry was not written.
+    /// The core is not running, or the level of the cluster is too low. The entry was not written.
     #[error("{0}")]
     Down(String),
 }
@@ -422,7 +423,15 @@ impl RaftNode {
         mut body: BatchBody,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        newer::restrict(&self.cell.load().store, &mut body.changes);
+        let store = self.cell.store();
+        if let Err(too_old) = store.check_level()
+            && newer::level_after(&store, &body.changes) < OLDEST_LEVEL
+        {
+            return Err(ProposeError::Down(too_old.to_string()));
+        }
+        newer::restrict(&store, &mut body.changes);
+        drop(store);
+
         let raft = self
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;

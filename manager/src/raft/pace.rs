@@ -28,7 +28,6 @@ use shoal_proto::spec::RaftSpec;
 use shoal_proto::wire::RaftMessage;
 use tokio::time::Instant;
 
-use crate::raft::old::timing::FixedMembers;
 use crate::raft::pulse::PULSES;
 use crate::raft::runtime::{Factor, Stretch};
 
@@ -196,7 +195,6 @@ struct State {
     /// Delays of this manager's disk. Each core opens the log anew.
     disk: Arc<DiskDelays>,
     peers: HashMap<u64, Peer>,
-    fixed: FixedMembers,
     /// Round trip for which the leader's timing allows.
     leader: Duration,
     leads: bool,
@@ -204,8 +202,7 @@ struct State {
 }
 
 impl State {
-    fn peer(&mut self, id: u64, now: Instant, told: u32) -> &mut Peer {
-        self.fixed.note(id, now, told);
+    fn peer(&mut self, id: u64, now: Instant) -> &mut Peer {
         let peer = self.peers.entry(id).or_default();
         peer.heard = Some(now);
         peer
@@ -238,9 +235,6 @@ impl State {
         let disk = disks.fold(self.disk.longest(now), Duration::max);
         let round_trip = self.round_trip(now);
         let both = self.percent(round_trip + disk);
-        if self.fixed.is_any_heard(now, MEMORY) {
-            return (100, both);
-        }
 
         (self.percent(round_trip), both)
     }
@@ -401,7 +395,7 @@ impl Pace {
     pub(crate) fn answered(&self, member: u64, took: Duration, answer: &RaftMessage) {
         let processing = Duration::from_millis(answer.processing_ms.into());
         self.change(|state, now| {
-            let peer = state.peer(member, now, answer.delay_ms);
+            let peer = state.peer(member, now);
             let round_trip = took.saturating_sub(processing);
             peer.round_trips.add_round_trip(now, round_trip);
             peer.disk = Some((now, Duration::from_millis(answer.delay_ms.into())));
@@ -409,16 +403,16 @@ impl Pace {
     }
 
     /// Records a request of a candidate.
-    pub(crate) fn asked(&self, candidate: u64, request: &RaftMessage) {
+    pub(crate) fn asked(&self, candidate: u64) {
         self.change(|state, now| {
-            state.peer(candidate, now, request.delay_ms);
+            state.peer(candidate, now);
         });
     }
 
     /// Records a request of the leader.
     pub(crate) fn led(&self, leader: u64, request: &RaftMessage) {
         self.change(|state, now| {
-            state.peer(leader, now, request.delay_ms);
+            state.peer(leader, now);
             state.leader = Duration::from_millis(request.delay_ms.into());
             for peer in state.peers.values_mut() {
                 peer.round_trips.0.clear();
@@ -440,7 +434,7 @@ impl Pace {
 }
 
 fn to_message(delay: Duration) -> u32 {
-    // 0 stands for a release with a fixed timing.
+    // Release 0.5 takes 0 for a fixed timing.
     u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
@@ -555,16 +549,6 @@ mod tests {
         tokio::time::advance(MEMORY).await;
         pace.led(1, &message(1, 0));
         assert_eq!(factors(&pace), (100, 100));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_member_with_fixed_timing_gets_its_heartbeats_while_it_responds() {
-        let pace = Pace::new(Timing::default());
-        answer(&pace, 2, 500, 1);
-        answer(&pace, 3, 1, 0);
-        assert!(pace.heartbeat() * 2 < Duration::from_millis(450));
-        answer(&pace, 3, 1, 1);
-        assert_eq!(factors(&pace).0, 500);
     }
 
     #[tokio::test(start_paused = true)]

@@ -65,7 +65,7 @@ impl Inner {
     /// Returns the members of the raft group if the manager at this address is its leader.
     async fn members_at(&self, addr: &str) -> Option<Vec<Member>> {
         let channel = tls::connect(self.identity(), addr, DialOptions::default()).await;
-        let mut peer = client_over(channel.ok()?, CallFormat::first(self.options.level));
+        let mut peer = client_over(channel.ok()?, CallFormat::oldest(self.options.level));
         peer.read_index(ReadIndexRequest {}).await.ok()?;
 
         // The leader of a group from before a recovery has no say.

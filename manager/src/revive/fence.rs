@@ -86,7 +86,7 @@ impl Inner {
             return false;
         };
         // A former manager may not support the level that the cluster has reached without it.
-        let request = CallFormat::first(self.options.level).request(self.raft_group());
+        let request = CallFormat::oldest(self.options.level).request(self.raft_group());
         match tokio::time::timeout(ANSWER, peer.compare_groups(request)).await {
             Ok(Ok(answer)) => {
                 let group = answer.into_inner();

@@ -14,7 +14,7 @@ use shoal_proto::spec::NetworkSpec;
 use shoal_proto::wire::ControlMessage;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 
-use crate::harness::{Agent, Cluster, eventually};
+use crate::harness::{Agent, Cluster, current, eventually};
 
 type Answer = Result<Option<Arc<Attachment>>, Failure>;
 
@@ -25,7 +25,7 @@ async fn ask(identity: &Arc<NodeIdentity>, addr: &str, request: &AttachmentReque
     let message = ControlMessage {
         body: codec::encode(request).into(),
     };
-    let answer = DispatcherClient::new(channel)
+    let answer = DispatcherClient::new(current(channel))
         .attach(message)
         .await
         .unwrap();

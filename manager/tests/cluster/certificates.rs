@@ -21,7 +21,9 @@ use shoal_proto::wire::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Agent, Cluster, clock, eventually, free_addr, join_with, test_spec, write};
+use crate::harness::{
+    Agent, Cluster, clock, current, eventually, free_addr, join_with, test_spec, write,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_bad_token_is_refused_with_its_reason() {
@@ -113,7 +115,7 @@ async fn only_managers_reach_the_managers_port() {
     let channel = tls::connect(&worker, &addr, DialOptions::default())
         .await
         .unwrap();
-    let mut client = ManagerPeerClient::new(channel);
+    let mut client = ManagerPeerClient::new(current(channel));
     let refused = client.members(MembersRequest {}).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     let refused = client
@@ -168,7 +170,7 @@ async fn a_node_of_another_cluster_gets_no_session() {
     let channel = tls::connect(&forger, &ours.addrs()[0], DialOptions::default()).await;
     if let Ok(channel) = channel {
         assert!(
-            ManagerPeerClient::new(channel)
+            ManagerPeerClient::new(current(channel))
                 .members(MembersRequest {})
                 .await
                 .is_err()
@@ -193,7 +195,7 @@ async fn a_removed_node_is_refused_although_its_certificate_is_valid() {
     };
     let worker = cluster.worker().await;
     let channel = tls::connect(&worker, &addrs[0], DialOptions::default()).await;
-    let mut authority = CaClient::new(channel.unwrap());
+    let mut authority = CaClient::new(current(channel.unwrap()));
     let issued = authority.issue_certificate(join.clone()).await.unwrap();
     let issued = issued.into_inner();
     let material = Material {
@@ -219,7 +221,7 @@ async fn a_removed_node_is_refused_although_its_certificate_is_valid() {
     for addr in &addrs {
         eventually("the manager refuses the node", async || {
             let channel = tls::connect(&identity, addr, DialOptions::default()).await;
-            let mut peer = ManagerPeerClient::new(channel.unwrap());
+            let mut peer = ManagerPeerClient::new(current(channel.unwrap()));
             let refused = peer.pre_vote(RaftMessage::default()).await.unwrap_err();
             (refused.details() == NODE_REMOVED).then_some(())
         })
@@ -231,12 +233,12 @@ async fn a_removed_node_is_refused_although_its_certificate_is_valid() {
             token: String::new(),
             ..join.clone()
         };
-        let mut authority = CaClient::new(channel.clone());
+        let mut authority = CaClient::new(current(channel.clone()));
         let refused = authority.issue_certificate(renewal).await.unwrap_err();
         assert_eq!(refused.details(), NODE_REMOVED, "a renewal: {refused}");
         let refused = authority.issue_certificate(join.clone()).await.unwrap_err();
         assert_eq!(refused.details(), NODE_REMOVED, "the old key: {refused}");
-        let mut dispatcher = DispatcherClient::new(channel);
+        let mut dispatcher = DispatcherClient::new(current(channel));
         let refused = dispatcher.attach(ControlMessage::default()).await;
         assert_eq!(refused.unwrap_err().details(), NODE_REMOVED);
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_kit::ca_client::{self, CaError, Issued, JoinRequest};
+use shoal_kit::call_format::{CallFormat, FormatChannel};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
@@ -23,7 +24,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::level::LEVEL;
 use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskStatus};
-use shoal_proto::old::packed;
+use shoal_proto::parts::Parts;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, SecretSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::agent_message::Message as ToManager;
@@ -453,7 +454,8 @@ impl Agent {
         let channel = tls::connect(identity, addr, DialOptions::default())
             .await
             .map_err(|error| tonic::Status::unavailable(shoal_proto::error::chain(&error)))?;
-        let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
+        let mut client =
+            DispatcherClient::new(current(channel)).max_decoding_message_size(64 << 20);
         let (sender, receiver) = mpsc::channel(64);
         let description = NodeDescription {
             hostname: format!("host-{}", identity.node_id()),
@@ -476,10 +478,8 @@ impl Agent {
         };
         let hello = wire::Hello {
             description: codec::encode(&description).into(),
-            reads_packed: true,
-            reads_parts: false,
-            reads_compact: false,
             seen_version,
+            ..wire::Hello::default()
         };
         sender
             .send(to_manager(ToManager::Hello(hello)))
@@ -524,6 +524,11 @@ impl Agent {
     }
 }
 
+/// Returns a channel whose calls name the format and the level of this release.
+pub(crate) fn current(channel: tonic::transport::Channel) -> FormatChannel {
+    CallFormat::oldest(LEVEL).on(channel)
+}
+
 fn status_update(task: &Task, state: TaskState) -> wire::TaskStatusUpdate {
     let status = TaskStatus {
         state,
@@ -543,11 +548,13 @@ async fn listen(
     sender: mpsc::Sender<AgentMessage>,
     notify: watch::Sender<u64>,
 ) {
+    let mut parts = Parts::default();
+    let mut reader = shoal_proto::compact::Reader::default();
     let mut number = 0;
     let mut running: HashMap<TaskId, TaskState> = HashMap::new();
     loop {
         let message = match stream.message().await {
-            Ok(Some(message)) => message.message,
+            Ok(Some(message)) => parts.join(message).unwrap(),
             end => {
                 let status = end.err().unwrap_or_else(|| tonic::Status::ok("closed"));
                 state.lock().closed = Some(status);
@@ -556,17 +563,11 @@ async fn listen(
         };
         let mut updates = Vec::new();
         match message {
-            Some(FromManager::Part(_) | FromManager::Heartbeat(_) | FromManager::Compact(_)) => {
-                panic!("not asked for")
-            }
+            Some(FromManager::Part(_) | FromManager::Heartbeat(_)) => {}
             Some(FromManager::Session(session)) => state.lock().session = Some(session),
             Some(FromManager::StatusesAccepted(number)) => state.lock().accepted = number,
-            Some(message @ (FromManager::Assignments(_) | FromManager::Packed(_))) => {
-                let set: AssignmentSet = match message {
-                    FromManager::Packed(packed) => packed::unpack(&packed).unwrap(),
-                    FromManager::Assignments(bytes) => codec::decode(&bytes).unwrap(),
-                    other => unreachable!("{other:?}"),
-                };
+            Some(FromManager::Compact(compact)) => {
+                let set = reader.read(&compact).unwrap();
                 let mut state = state.lock();
                 if set.complete {
                     state.items.clear();

@@ -16,7 +16,7 @@ use shoal_proto::wire::{AllowsImageRequest, FindImageRequest, RegistryLoginReque
 use tonic::{Code, Status};
 
 use crate::agents::{create, running, service};
-use crate::harness::{Agent, Cluster, test_spec};
+use crate::harness::{Agent, Cluster, current, test_spec};
 
 /// Asks a manager for an image. Returns the nodes to load it from.
 async fn find(
@@ -30,7 +30,9 @@ async fn find(
     let request = FindImageRequest {
         image: image.to_owned(),
     };
-    let answer = DispatcherClient::new(channel).find_image(request).await?;
+    let answer = DispatcherClient::new(current(channel))
+        .find_image(request)
+        .await?;
     let senders = answer.into_inner().senders.into_iter();
     Ok(senders.map(|sender| sender.node_id).collect())
 }
@@ -49,7 +51,9 @@ async fn allows(
         node_id: node.to_string(),
         images: images.iter().map(|image| (*image).to_owned()).collect(),
     };
-    let answer = DispatcherClient::new(channel).allows_image(request).await?;
+    let answer = DispatcherClient::new(current(channel))
+        .allows_image(request)
+        .await?;
     Ok(answer.into_inner().allowed)
 }
 
@@ -154,7 +158,7 @@ async fn login(
     let request = RegistryLoginRequest {
         image: image.to_owned(),
     };
-    let answer = DispatcherClient::new(channel)
+    let answer = DispatcherClient::new(current(channel))
         .registry_login(request)
         .await?;
     Ok(answer.into_inner().credentials)

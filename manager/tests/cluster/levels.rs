@@ -12,7 +12,7 @@ use shoal_manager::{Manager, ManagerOptions};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::chain;
 use shoal_proto::extension::HOLD_LEVEL;
-use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
+use shoal_proto::level::{LEVEL, OLDEST_LEVEL};
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{Availability, NodeRole};
 use shoal_proto::wire::ca_client::CaClient;
@@ -58,7 +58,7 @@ async fn wait_level(cluster: &Cluster, level: u32) {
 
 /// Upgrades all managers but the last one, which is a follower afterwards.
 async fn almost_upgraded() -> Cluster {
-    let mut cluster = cluster_of(3, FIRST_LEVEL).await;
+    let mut cluster = cluster_of(3, OLDEST_LEVEL).await;
     install(&mut cluster.members[0], LEVEL).await;
     install(&mut cluster.members[1], LEVEL + 1).await;
     cluster.members[2].stop().await;
@@ -99,17 +99,17 @@ async fn the_level_rises_with_the_last_manager_and_ends_downgrades() {
         let members = cluster.any().members().await;
         let mut levels: Vec<_> = members.iter().filter_map(|member| member.level).collect();
         levels.sort_unstable();
-        (levels == [FIRST_LEVEL, LEVEL, LEVEL + 1]).then_some(())
+        (levels == [OLDEST_LEVEL, LEVEL, LEVEL + 1]).then_some(())
     })
     .await;
-    assert_eq!(level_of(&cluster).await, FIRST_LEVEL);
+    assert_eq!(level_of(&cluster).await, OLDEST_LEVEL);
 
     install(&mut cluster.members[2], LEVEL).await;
     wait_level(&cluster, LEVEL).await;
 
     let member = &mut cluster.members[2];
     member.stop().await;
-    member.options.level = FIRST_LEVEL;
+    member.options.level = OLDEST_LEVEL;
     let refused = Manager::start(member.options.clone()).await.unwrap_err();
     assert_says(&refused.message, "after a downgrade");
     let refused = Manager::recover(&member.options).await.unwrap_err();
@@ -122,16 +122,14 @@ async fn the_level_rises_with_the_last_manager_and_ends_downgrades() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_held_level_keeps_the_way_back_until_it_is_released() {
-    let mut cluster = cluster_of(1, 3).await;
+    let mut cluster = cluster_of(1, OLDEST_LEVEL).await;
     hold_level(&cluster, "true").await;
-    for (name, level) in [("new", LEVEL), ("back", 3), ("again", LEVEL)] {
+    for (name, level) in [("new", LEVEL), ("back", OLDEST_LEVEL), ("again", LEVEL)] {
         install(&mut cluster.members[0], level).await;
         cluster.leader().await;
         write(&cluster.any(), name).await.unwrap();
-        wait_level(&cluster, 3).await;
+        wait_level(&cluster, OLDEST_LEVEL).await;
     }
-    let refused = cluster.any().local().require(Feature::StopDelay, "a delay");
-    assert_says(&refused.unwrap_err().message, HOLD_LEVEL);
 
     hold_level(&cluster, "false").await;
     wait_level(&cluster, LEVEL).await;
@@ -142,7 +140,7 @@ async fn a_held_level_keeps_the_way_back_until_it_is_released() {
 async fn an_absent_manager_holds_the_level_until_it_is_demoted() {
     let cluster = almost_upgraded().await;
     write(&cluster.any(), "mixed").await.unwrap();
-    assert_eq!(level_of(&cluster).await, FIRST_LEVEL);
+    assert_eq!(level_of(&cluster).await, OLDEST_LEVEL);
 
     let absent = cluster.members[2].options.identity.node_id();
     eventually("the demotion", async || {
@@ -209,9 +207,37 @@ async fn newer_messages_and_older_candidates_are_refused() {
         assert_says(refused.unwrap().message(), "upgrade the receiving node");
     }
 
-    let mut released = ManagerPeerClient::new(channel);
-    let refused = released.vote(RaftMessage::default()).await.unwrap_err();
-    assert_says(refused.message(), "supports only level 1");
+    let mut previous = ManagerPeerClient::new(CallFormat::oldest(OLDEST_LEVEL).on(channel));
+    let refused = previous.vote(RaftMessage::default()).await.unwrap_err();
+    assert_says(refused.message(), "supports only level 5");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_below_the_previous_release_can_neither_join_nor_open_a_session() {
+    let cluster = cluster_of(1, OLDEST_LEVEL).await;
+    let worker = cluster.worker().await;
+    let channel = tls::connect(&worker, &cluster.addrs()[0], DialOptions::default())
+        .await
+        .unwrap();
+    let old = CallFormat {
+        format: 1,
+        level: 4,
+    };
+    let mut authority = CaClient::new(old.on(channel.clone()));
+    let mut dispatcher = DispatcherClient::new(old.on(channel.clone()));
+    // The first release names no level.
+    let mut first = DispatcherClient::new(channel);
+    for refused in [
+        authority
+            .root_certificate(RootCertificateRequest {})
+            .await
+            .err(),
+        dispatcher.session(futures::stream::empty()).await.err(),
+        first.session(futures::stream::empty()).await.err(),
+    ] {
+        assert_says(refused.unwrap().message(), "upgrade it to Shoal 0.5");
+    }
     cluster.shutdown().await;
 }
 

@@ -13,7 +13,7 @@ use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{LogChunk, LogSubscription};
 
 use crate::agents::{create, running, service};
-use crate::harness::{Agent, Cluster, eventually};
+use crate::harness::{Agent, Cluster, current, eventually};
 
 fn placed(store: &Store, service: ServiceId) -> Vec<(TaskId, NodeId)> {
     let tasks = store.tasks_of_service(service);
@@ -67,7 +67,7 @@ async fn logs_are_relayed_from_other_managers_and_partial_results_say_why() {
         ..chunk.clone()
     };
     let stream = tokio_stream::iter(vec![chunk, end]);
-    DispatcherClient::new(channel)
+    DispatcherClient::new(current(channel))
         .publish_logs(stream)
         .await
         .unwrap();
@@ -128,7 +128,7 @@ async fn readers_that_stall_do_not_block_the_connection_of_a_node() {
         let lines = futures::stream::repeat(chunk).inspect(move |_| {
             counter.fetch_add(LINE_BYTES, Ordering::Relaxed);
         });
-        let mut client = DispatcherClient::new(channel.clone());
+        let mut client = DispatcherClient::new(current(channel.clone()));
         tokio::spawn(async move { client.publish_logs(lines).await });
         stalled.push((unread, sent_bytes));
     }

@@ -341,7 +341,7 @@ async fn a_manager_that_was_removed_is_not_listened_to() {
     let channel = tls::connect(&identity, &addr, DialOptions::default())
         .await
         .unwrap();
-    let mut client = ManagerPeerClient::new(CallFormat::first(LEVEL).on(channel));
+    let mut client = ManagerPeerClient::new(CallFormat::oldest(LEVEL).on(channel));
 
     // The body is not a valid vote. This test checks only whether the sender is accepted.
     let message = RaftMessage {

@@ -308,7 +308,7 @@ async fn ask(
     message: IssueCertificateRequest,
     timeout: Duration,
 ) -> Result<Answer, CaError> {
-    let mut client = CaClient::new(CallFormat::first(LEVEL).on(channel));
+    let mut client = CaClient::new(CallFormat::oldest(LEVEL).on(channel));
     let unreachable = |reason: String| CaError::Unreachable {
         tried: vec![format!("{addr}: {reason}")],
     };

@@ -3,15 +3,17 @@
 //! ## Design notes
 //! Both numbers are headers, so a node refuses a request or an answer before it decodes a message. A
 //! header applies to all messages that follow it. Managers call each other in the format of their cluster's
-//! level. Agents, and nodes that exchange images, use the first format, which every node reads. An answer
-//! has the format of its request.
+//! level. Agents use the format of the previous release, and the exchange of images the first format. An answer has
+//! the format of its request.
+//!
+//! So managers below [`OLDEST_LEVEL`] refuse every call of this release, and its managers refuse all such nodes.
 
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use http::{HeaderMap, Request, Response};
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::{FIRST_LEVEL, OLDEST_LEVEL, TooOld};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -30,25 +32,37 @@ pub enum FormatError {
          the receiving node"
     )]
     Newer { format: u32, level: u32 },
+    #[error(transparent)]
+    TooOld(TooOld),
 }
 
 impl From<FormatError> for Status {
     fn from(error: FormatError) -> Self {
         match error {
             FormatError::Malformed(_) => Self::invalid_argument(error.to_string()),
-            FormatError::Newer { .. } => Self::failed_precondition(error.to_string()),
+            FormatError::Newer { .. } | FormatError::TooOld(_) => {
+                Self::failed_precondition(error.to_string())
+            }
         }
     }
 }
 
-/// Returns the format of a request or an answer. Fails if a node with this level cannot read it. Release
-/// 485eb5d names no format.
+/// Returns the format of a request or an answer. Fails if a node with this level cannot read it.
 pub fn check(headers: &HeaderMap, level: u32) -> Result<u32, FormatError> {
     let format = number(headers, FORMAT)?;
     if format > level {
         return Err(FormatError::Newer { format, level });
     }
     Ok(format)
+}
+
+/// Returns the format of a request. Only Shoal's own services expect a level of their callers.
+fn admit<T>(request: &Request<T>, level: u32) -> Result<u32, FormatError> {
+    let caller = number(request.headers(), LEVEL)?;
+    if caller < OLDEST_LEVEL && request.uri().path().starts_with("/shoal.") {
+        return Err(FormatError::TooOld(TooOld::Node(caller)));
+    }
+    check(request.headers(), level)
 }
 
 /// Names the format of a request or an answer.
@@ -78,10 +92,10 @@ pub struct CallFormat {
 }
 
 impl CallFormat {
-    /// Returns the format that all releases read, for a caller that supports `level`.
-    pub const fn first(level: u32) -> Self {
+    /// Returns the format that all nodes of a cluster read, for a caller that supports `level`.
+    pub const fn oldest(level: u32) -> Self {
         Self {
-            format: FIRST_LEVEL,
+            format: OLDEST_LEVEL,
             level,
         }
     }
@@ -138,7 +152,7 @@ impl Service<Request<Body>> for FormatChannel {
     }
 }
 
-/// A layer for a server with this level. It refuses newer requests, and names the format of each answer.
+/// A layer for a server with this level. It refuses newer requests and old callers, and names the format of each answer.
 #[derive(Debug, Clone, Copy)]
 pub struct FormatLayer {
     pub level: u32,
@@ -177,7 +191,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (format, answering) = match check(request.headers(), self.level) {
+        let (format, answering) = match admit(&request, self.level) {
             Ok(format) => (format, self.inner.call(request).left_future()),
             Err(error) => {
                 let refusal = Status::from(error).into_http();

@@ -60,7 +60,6 @@ pub enum Order {
         repository: Repository,
         password: Hidden,
     },
-    /// Needs `Feature::PasswordChanges` of the node.
     RemoveKey {
         repository: Repository,
         id: String,
@@ -82,12 +81,12 @@ pub enum Order {
     Check {
         repository: Repository,
         reads_data: bool,
-        /// Reads the data of one part: its number from 1, and the number of all parts. Release 0.4 ignores it.
+        /// Reads the data of one part: its number from 1, and the number of all parts.
         #[serde(default)]
         part: Option<(u8, u8)>,
     },
     /// Reads all data, and cuts the lost parts out of the snapshots, which get the tag `repaired`. Returns these
-    /// snapshots as they were. Needs `Feature::SoundBackups` of the node.
+    /// snapshots as they were.
     Repair {
         repository: Repository,
         /// Whether the order only names the snapshots, and changes nothing.
@@ -223,7 +222,7 @@ pub struct Outcome {
     pub point: Option<Point>,
     /// Size of the data.
     pub bytes: u64,
-    /// Size of each volume of a point; empty on nodes of release 0.4.
+    /// Size of each volume of a point.
     pub sizes: Vec<u64>,
     /// The mount points of the tasks' anonymous volumes that have data.
     pub anonymous: Vec<String>,

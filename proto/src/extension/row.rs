@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::duration;
 use crate::error::Failure;
-use crate::old::settings::Below;
+use crate::extension::Below;
 use crate::spec::Labels;
 
 /// The text that stands for a value that its reader may not see.
@@ -82,14 +82,6 @@ impl<S: Extended> Extension<S> {
     /// Returns a value of the setting as a message may quote it.
     pub const fn quotable<'a>(&self, value: &'a str) -> &'a str {
         if self.is_secret { HIDDEN } else { value }
-    }
-
-    /// Returns whether the spec gives the setting a duration with days or weeks, which release 0.3 refuses.
-    pub fn has_days(&self, spec: &S) -> bool {
-        let is_duration = self.flag == Flag::Duration
-            || matches!(self.flag, Flag::Text(name) if name.starts_with("DURATION"));
-        let text = spec.labels().get(self.label).map_or("", |text| text.trim());
-        is_duration && duration::with_days(text).is_ok() && duration::nanoseconds(text).is_err()
     }
 
     /// Returns whether the typed field has a value that the codec stores. Copies the spec.

@@ -45,7 +45,7 @@ pub struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     /// Level of the cluster: the newest set of formats and rules that all managers support. 0 in clusters
-    /// of release 485eb5d; see `shoal_manager_core::store::newer`.
+    /// of release 485eb5d; see `shoal_manager_core::store::migrate`.
     #[serde(skip_serializing_if = "is_zero")]
     pub level: u32,
     /// Level at which the cluster was created; 0 if that was below 4. An upgrade keeps the defaults of this level.

@@ -97,7 +97,7 @@ pub struct NodeDescription {
     pub plugins: Vec<(String, String)>,
     /// Address to which other nodes send overlay traffic.
     pub data_path_addr: Option<IpAddr>,
-    /// `None` for nodes and clusters without [`Feature::HostNetworks`].
+    /// `None` until the node has reported it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_network: Option<Arc<HostNetwork>>,
     /// Root certificates that the node trusts, in PEM format.
@@ -122,10 +122,10 @@ pub struct NodeDescription {
     /// Address on which the daemon serves metrics; `None` if it serves none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_addr: Option<SocketAddr>,
-    /// `None` for a sound node, and in clusters without [`Feature::Upkeep`].
+    /// `None` for a sound node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ailments: Option<Arc<Ailments>>,
-    /// Start of the agent, which tells two machines with one identity apart; zero without [`Feature::Upkeep`].
+    /// Start of the agent, which tells two machines with one identity apart; zero if it was stored below level 5.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub started_at: Timestamp,
 }

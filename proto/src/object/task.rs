@@ -63,7 +63,7 @@ pub struct TaskStatus {
     /// unless they need it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub listens: bool,
-    /// Read this field by [`TaskStatus::cause`], which also understands older agents.
+    /// Read this field by [`TaskStatus::cause`], which also understands older data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
     /// Time on the managers' clock when they learned of the cause; zero if it is not stored.

@@ -23,7 +23,7 @@ pub struct Volume {
     /// Users need the name after the node was removed, too. Only the store sets it.
     pub node_name: Arc<str>,
     pub epoch: u64,
-    /// Stays `New` for volumes that no node reports: those of plugins and of older nodes.
+    /// Stays `New` for volumes that no node reports, which are those of plugins.
     pub origin: Origin,
     /// Version of the store at which node, epoch or origin last changed. Only the store sets it.
     pub ordered_in: u64,
@@ -57,7 +57,7 @@ pub struct Volume {
     pub replaced_at: Timestamp,
     /// Whether the cluster was restored without the volume's node. The volume's services wait meanwhile.
     pub awaits_restore: bool,
-    /// Other nodes that still have a standby copy. Like the following fields, they need `Feature::SoundBackups`.
+    /// Other nodes that still have a standby copy.
     #[serde(skip_serializing_if = "is_default")]
     pub former_standbys: Vec<StandbyCopy>,
     /// The protection that the volume has had, and whose end no user has accepted.

@@ -1,10 +1,8 @@
 //! The options `allow` and `password`, in the form in which proxies enforce them.
 //!
 //! ## Design notes
-//! Agents and proxies of release 0.4 skip unknown fields, and would serve a guarded route to everybody. So each route of
-//! a host with a guard travels with [`CLOSED_PATH`], and has its real path in a [`Gate`], beside the guard. A program
-//! that drops the guard drops the path, too. It still answers the host's challenges, keeps the host from wildcards, and
-//! leads other proxies to its own tasks.
+//! Each route of a host with a guard travels with [`CLOSED_PATH`], and has its real path in a [`Gate`], beside the
+//! guard. A program that drops the guard drops the path, too, and so never serves the route to everybody.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerSpec, LogDriver, ReadOnlyDepth, SeccompMode};
+use super::SeccompMode;
 use crate::bandwidth::Bandwidth;
 
 /// Names of generic resources by kind, such as those of a node's graphics cards.
@@ -151,26 +151,5 @@ impl Gpus {
     /// Returns whether [`Self::Reserved`] takes generic resources of this kind. NVIDIA's guides use the longer name.
     pub fn is_kind(kind: &str) -> bool {
         kind.eq_ignore_ascii_case("gpu") || kind.eq_ignore_ascii_case("nvidia-gpu")
-    }
-}
-
-impl LogDriver {
-    /// Returns whether the driver needs `Feature::HostOptions`.
-    pub fn is_newer(&self) -> bool {
-        matches!(self.name.as_str(), "fluentd" | "gelf")
-    }
-}
-
-impl ContainerSpec {
-    /// Returns the API's name of a mount option that needs `Feature::HostOptions`, if the container has one.
-    pub fn newer_mount_option(&self) -> Option<&'static str> {
-        self.mounts
-            .iter()
-            .find_map(|mount| match mount.read_only_depth {
-                Some(ReadOnlyDepth::Top) => Some("BindOptions.ReadOnlyNonRecursive"),
-                Some(ReadOnlyDepth::All) => Some("BindOptions.ReadOnlyForceRecursive"),
-                None if mount.create_source => Some("BindOptions.CreateMountpoint"),
-                None => (!mount.tmpfs_options.is_empty()).then_some("TmpfsOptions.Options"),
-            })
     }
 }

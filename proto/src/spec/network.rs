@@ -131,13 +131,6 @@ pub struct PortConfig {
     pub scopes: Vec<PortScope>,
 }
 
-impl PortConfig {
-    /// Returns whether the port needs `Feature::PortOptions`.
-    pub fn has_options(&self) -> bool {
-        self.keeps_client_address || !self.scopes.is_empty()
-    }
-}
-
 /// The way in which clients reach the tasks of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

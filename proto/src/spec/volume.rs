@@ -35,7 +35,7 @@ pub enum VolumeAffinity {
     /// The slot moves only for a drain, a constraint, or a node that stays lost.
     #[default]
     Preferred,
-    /// The slot moves only together with its data. Needs `Feature::Volumes`.
+    /// The slot moves only together with its data.
     Follow,
     /// The slot never moves.
     Required,

@@ -267,7 +267,7 @@ impl Containers {
 pub(crate) struct Engine {
     hostname: String,
     pub(crate) containers: Containers,
-    /// `None` outside of an agent, and in older releases.
+    /// `None` outside of an agent.
     pub(crate) volumes: Option<Arc<SimulatedVolumes>>,
     random: Arc<Mutex<StdRng>>,
     /// Address for overlay traffic; `None` before the node has chosen one.

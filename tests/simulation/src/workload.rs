@@ -123,7 +123,6 @@ impl Workload {
         for _ in 0..2 {
             self.create_service(manager, &mut random).await;
         }
-        // A cluster that begins at an older level refuses the job and the stack.
         let request = jobs::request(&manager.local(), &mut random);
         let _ = manager.control(request).await;
         let request = stacks::deploy(&mut random);
@@ -497,7 +496,7 @@ fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
         update: Some(config),
         ..ServiceSpec::default()
     };
-    rollouts::add_settings(store, &mut spec, random);
+    rollouts::add_settings(&mut spec, random);
     if number >= 3 {
         Arc::make_mut(&mut spec.task).container.mounts = vec![databases::mount("data")];
         spec.volume_affinity = (number == 5).then_some(VolumeAffinity::Required);

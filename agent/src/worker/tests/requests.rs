@@ -57,13 +57,12 @@ async fn a_crash_ends_the_wait_for_the_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_task_reports_its_port_once_when_the_level_has_risen() {
+async fn a_running_task_reports_its_port_once() {
     for listens_after in [0, 900] {
         let mut bench = Bench::listening_after(listens_after);
         bench.want(TaskState::Running, false);
         bench.reported(ONE, TaskState::Running).await;
-        for (level, expected) in [(3, None), (4, Some(true)), (4, None)] {
-            bench.session.send_modify(|info| info.level = level);
+        for expected in [Some(true), None] {
             sleep(Duration::from_mins(10)).await;
             let batch = bench.reporter.next_batch(1);
             assert_eq!(batch.map(|(_, statuses)| statuses[0].1.listens), expected);

@@ -52,7 +52,7 @@ impl View {
             let roots = certificates(&stored.root_ca.certificate_pem, "root certificate");
             cluster.root = roots.iter().flatten().find_map(|der| Validity::of(der));
             cluster.spec = stored.spec.clone();
-            cluster.default_affinity = self.store.default_volume_affinity();
+            cluster.default_affinity = Some(self.store.default_volume_affinity());
             cluster.has_state_target = stored.backup_targets.values().any(|one| one.has_state);
             cluster.backup_passwords = (stored.backup_targets.iter())
                 .filter_map(|(name, one)| Some((name.clone(), PasswordFault::of(one)?)))

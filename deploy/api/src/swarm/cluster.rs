@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use shoal_manager_core::store::old::specs;
+use shoal_manager_core::store::newer::specs;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;

@@ -9,7 +9,7 @@ use shoal_engine::model::Filters;
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::store::old::specs;
+use shoal_manager_core::store::newer::specs;
 use shoal_operations::admission::Digests;
 use shoal_operations::rights::inherits_login;
 use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};

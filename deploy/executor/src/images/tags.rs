@@ -1,12 +1,9 @@
 //! Tells the manager on this node which images the node has.
 
-use std::time::Duration;
-
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
-use shoal_kit::blocking;
 use shoal_manager::LocalTags;
 use shoal_proto::error::Failure;
 use shoal_proto::wire::{TagOrigin, TaggedImage};
@@ -25,16 +22,6 @@ impl LocalTags for EngineTags {
             created: image.created.0,
             stamp: images.time_of_tag(&reference).map_or(0, |time| time.0),
         })
-    }
-
-    fn retire<'a>(&'a self, tag: &'a str, age: Duration) -> BoxFuture<'a, Result<(), Failure>> {
-        async move {
-            let tag = Reference::parse(tag).map_err(|error| Failure::invalid(error.to_string()))?;
-            let images = self.0.images().clone();
-            let retire = move || images.retire_tag(&tag.for_lookup(), age);
-            blocking::try_run(retire).await
-        }
-        .boxed()
     }
 
     fn describe<'a>(&'a self, tag: &'a str) -> BoxFuture<'a, Result<TaggedImage, Failure>> {

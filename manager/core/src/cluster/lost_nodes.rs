@@ -49,9 +49,9 @@ impl LostNodes {
             }
         }
         if !overdue.is_empty() {
-            let mut needed = required_homes(store);
             let targets = store.backup_targets();
-            needed.extend(targets.filter_map(|(_, target)| target.location.node()));
+            let needed =
+                BTreeSet::from_iter(targets.filter_map(|(_, target)| target.location.node()));
             overdue.retain(|node| !needed.contains(node) && !has_awaited_volumes(store, *node));
         }
         overdue
@@ -73,19 +73,6 @@ fn has_awaited_volumes(store: &Store, node: NodeId) -> bool {
         .flat_map(|volume| store.slots_of_volume(volume))
         .filter(|(_, user)| !matches!(user.usage, Usage::Vacated(_)))
         .any(|(service, _)| store.volume_affinity(&service.spec) >= VolumeAffinity::Follow)
-}
-
-/// Returns the nodes with awaited volumes at level 3.
-fn required_homes(store: &Store) -> BTreeSet<NodeId> {
-    store
-        .services()
-        .filter(|service| {
-            service.spec.affinity_of(&service.spec.task.container) == VolumeAffinity::Required
-        })
-        .flat_map(|service| store.homes_of_service(service.id))
-        .filter(|(_, home)| home.vacated.is_none())
-        .map(|(_, home)| home.node)
-        .collect()
 }
 
 #[cfg(test)]

@@ -31,13 +31,12 @@ pub(super) fn attach(
     spec: &AttachmentSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
-    let Some(host) = store.node(node) else {
+    if store.node(node).is_none() {
         return Err(Failure::not_found(format!("node {node} not found")));
-    };
+    }
 
     check(spec)?;
     let network = find(store, &spec.network)?;
-    crate::network::old::check_attachment(store, network, host)?;
 
     let known = store.attachment_of(node, network.id, &spec.container_id);
     let needs_any = known.is_none() && spec.addr.is_none() && spec.ipv6_addr.is_none();

@@ -12,7 +12,7 @@ use super::{Planned, Reply, check_version, one};
 use crate::cluster::autolock;
 use crate::services::validate;
 use crate::store::change::Change;
-use crate::store::old::specs;
+use crate::store::newer::specs;
 use crate::store::{Store, host_ports, ingress_ports};
 
 pub(super) fn update(

@@ -16,7 +16,6 @@ use shoal_proto::time::Timestamp;
 use super::outage::Outage;
 use super::{Planned, Reply};
 use crate::store::change::{Change, Expect, NodePatch, TaskPatch};
-use crate::store::newer::Restrict;
 use crate::store::{Store, listening};
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
@@ -176,7 +175,6 @@ fn task_status(
         Some(_) => now,
     };
     status.keep_restarts(&task.status);
-    status.restrict(store.level());
     if listening::is_only_news(&task.status, &status) {
         status = store.listening_status(task)?;
     }

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::route::is_below;
 use shoal_proto::spec::{SecretReference, ServiceSpec};
@@ -23,8 +22,7 @@ use crate::store::change::{Change, Object};
 
 /// Adds the guards that an admin's request sets or lifts to the changes of that request.
 pub fn note(store: &Store, request: &ControlRequest, author: &str, changes: &mut Vec<Change>) {
-    let cluster = store.cluster().filter(|cluster| is_admin(cluster, author));
-    let Some(cluster) = cluster.filter(|_| store.allows(Feature::RouteOptions)) else {
+    let Some(cluster) = store.cluster().filter(|cluster| is_admin(cluster, author)) else {
         return;
     };
 

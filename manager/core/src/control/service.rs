@@ -6,7 +6,6 @@ use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET};
 use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
 use shoal_proto::id::{IdSource, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{MountKind, ServiceMode, ServiceSpec, UpdateOrder, VolumeAffinity};
 use shoal_proto::time::Timestamp;
@@ -19,16 +18,14 @@ use crate::services::revision::{self, Rollback};
 use crate::services::validate;
 use crate::store::change::Change;
 use crate::store::constraint::{platform_fits, platform_names};
-use crate::store::old::specs;
+use crate::store::newer::specs;
 use crate::store::{Store, host_ports};
 
 /// Returns the spec as the cluster stores it, and the warnings for the user.
 pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut warnings = validate::service_warnings(spec);
     warnings.extend(host_network_warnings(store, spec));
-    if store.allows(Feature::Volumes) {
-        warnings.extend(crate::volumes::sharers::parting_warnings(store, spec));
-    }
+    warnings.extend(crate::volumes::sharers::parting_warnings(store, spec));
     warnings.extend(macvlan_warning(store, spec));
     warnings.extend(platform_warning(store, spec));
     warnings.extend(overlap_warning(spec).or_else(|| second_writer_warning(spec)));
@@ -112,19 +109,15 @@ fn second_writer_warning(spec: &ServiceSpec) -> Option<String> {
 
 /// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
 pub(super) fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let is_default = spec.volume_affinity.is_none() && store.allows(Feature::VolumeAffinity);
+    let is_default = spec.volume_affinity.is_none();
     // Only the nodes know whether the data of a plugin follows its task.
     let has_plugin = spec.task.container.volume_plugins().next().is_some();
     let may_leave =
         spec.follows_volumes() && store.volume_affinity(spec) == VolumeAffinity::Preferred;
-    let (event, safe) = match store.allows(Feature::Volumes) {
-        true => ("lost", "follow"),
-        false => ("lost or drained", "required"),
-    };
     (is_default && !has_plugin && may_leave).then(|| {
         format!(
-            "if its node is {event}, a task moves without the data in its volumes: for a \
-             database, use --volume-affinity {safe} (label {VOLUME_AFFINITY}={safe})"
+            "if its node is lost, a task moves without the data in its volumes: for a \
+             database, use --volume-affinity follow (label {VOLUME_AFFINITY}=follow)"
         )
     })
 }

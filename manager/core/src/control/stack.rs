@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::control::StackRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::object::Service;
 use shoal_proto::stack::StackSpec;
 use shoal_proto::time::Timestamp;
 
@@ -232,10 +231,6 @@ pub(super) fn remove(store: &Store, name: &str, now: Timestamp) -> Result<Planne
 
     // The services come first, so they no longer count as users of the other members.
     let services = Vec::from_iter(store.stack_services(name));
-    let warnings = services
-        .iter()
-        .filter_map(|one| forgotten_homes(store, one));
-    batch.warnings.extend(warnings);
     for change in remove_services(store, name, &services) {
         batch.push(change)?;
     }
@@ -262,15 +257,5 @@ pub(super) fn remove(store: &Store, name: &str, now: Timestamp) -> Result<Planne
     Ok(Planned {
         changes: batch.changes,
         reply,
-    })
-}
-
-/// Returns a warning if a later stack of the same name could start the service on a node without its data.
-fn forgotten_homes(store: &Store, service: &Service) -> Option<String> {
-    let homes = store.homes_of_service(service.id);
-    let nodes = BTreeSet::from_iter(homes.map(|(_, home)| &*home.node_name));
-    (service.spec.follows_volumes() && !nodes.is_empty() && store.nodes().len() > 1).then(|| {
-        let (name, nodes) = (&service.spec.name, Vec::from_iter(nodes).join(", "));
-        format!("the volumes of {name} stay on {nodes}: a new stack needs a placement constraint to find them")
     })
 }

@@ -199,21 +199,15 @@ mod tests {
 
     #[test]
     fn bad_values_are_refused_by_name() {
-        let refusal = |level, change: fn(&mut TokenSpec)| {
-            add(&mut World::with_level(0, level), "a", change)
-                .unwrap_err()
-                .message
-        };
-        assert!(refusal(3, |spec| spec.uses = Some(0)).contains("uses"));
-        assert!(refusal(3, |spec| spec.ttl = Some(Duration::ZERO)).contains("TTL"));
+        let refusal =
+            |change: fn(&mut TokenSpec)| add(&mut World::new(0), "a", change).unwrap_err().message;
+        assert!(refusal(|spec| spec.uses = Some(0)).contains("uses"));
+        assert!(refusal(|spec| spec.ttl = Some(Duration::ZERO)).contains("TTL"));
         assert!(
-            refusal(3, |spec| spec.labels = [(String::new(), "a".into())].into()).contains("label")
+            refusal(|spec| spec.labels = [(String::new(), "a".into())].into()).contains("label")
         );
         assert!(
-            refusal(3, |spec| spec.labels =
-                [("a".into(), "a".repeat(3000))].into())
-            .contains("bytes")
+            refusal(|spec| spec.labels = [("a".into(), "a".repeat(3000))].into()).contains("bytes")
         );
-        assert!(refusal(2, |_| {}).contains("level 3"));
     }
 }

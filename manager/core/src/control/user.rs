@@ -139,7 +139,6 @@ pub(super) fn remove(store: &Store, name: &str) -> Result<Planned, Failure> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::control::ControlRequest;
-    use shoal_proto::level::Feature;
     use shoal_proto::object::UserRole::{Admin, Deployer, Viewer};
 
     use super::*;
@@ -239,27 +238,6 @@ mod tests {
 
         let hosts = &world.store.cluster().unwrap().users[0].spec.hosts;
         assert_eq!(Vec::from_iter(hosts), ["*.b.test"]);
-    }
-
-    #[test]
-    fn only_named_hosts_need_the_level_of_routes() {
-        let mut world = World::with_level(0, Feature::Routes.level() - 1);
-        add(&mut world, "ci", Deployer, &["shop"], "").unwrap();
-        assert_eq!(grant(&mut world, "ci", &[]), Ok(()));
-        assert!(
-            grant(&mut world, "ci", &["a.test"])
-                .unwrap_err()
-                .contains("level")
-        );
-
-        let mut user = world.store.cluster().unwrap().users[0].clone();
-        user.spec.name = "other".to_owned();
-        user.spec.hosts.insert("a.test".to_owned());
-        let request = ControlRequest::CreateUser {
-            user: Box::new(user),
-            ca: Box::default(),
-        };
-        assert!(send(&mut world, request).is_err());
     }
 
     #[test]

@@ -2,9 +2,7 @@
 //!
 //! ## Design notes
 //! A changed endpoint of a network goes to every node on the network. So it is encoded once, and the
-//! messages contain the same bytes. Agents get [`Message::compact`]. Older agents get one of the [`old`] forms.
-
-mod old;
+//! messages contain the same bytes.
 
 use std::sync::Arc;
 
@@ -20,9 +18,8 @@ pub(super) struct Shared {
     put: Vec<Arc<AssignmentItem>>,
     /// Keys of the items to delete.
     remove: Vec<AssignmentKey>,
-    /// The compact form. It depends on the parts before it, so it cannot wait for a message.
+    /// The encoded form. It depends on the parts before it, so it cannot wait for a message.
     compact: Part,
-    old: old::Forms,
 }
 
 impl Shared {
@@ -35,7 +32,6 @@ impl Shared {
             put,
             remove,
             compact,
-            ..Self::default()
         }
     }
 
@@ -70,13 +66,25 @@ impl Message {
     }
 
     pub fn compact(&self) -> PackedAssignments {
-        self.with_parts(|part| part.compact.clone())
-    }
-
-    fn with_parts(&self, form: impl Fn(&Shared) -> Part) -> PackedAssignments {
         PackedAssignments {
             own: self.with_tasks().encode_sparse().into(),
-            parts: self.shared.iter().map(|part| form(part)).collect(),
+            parts: self
+                .shared
+                .iter()
+                .map(|part| part.compact.clone())
+                .collect(),
         }
+    }
+
+    /// Returns the set that the message stands for.
+    #[cfg(test)]
+    pub(crate) fn decoded(&self) -> AssignmentSet {
+        let mut set = self.with_tasks();
+        let put = self.shared.iter().flat_map(|part| &part.put);
+        set.put
+            .splice(..0, put.map(|item| AssignmentItem::clone(item)));
+        let removed = self.shared.iter().flat_map(|part| &part.remove);
+        set.remove.splice(..0, removed.copied());
+        shoal_proto::codec::decode(&shoal_proto::codec::encode(&set)).expect("an assignment set")
     }
 }

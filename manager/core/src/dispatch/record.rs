@@ -21,7 +21,6 @@ use super::backends::Backends;
 use crate::network::allocator::former_networks;
 use crate::network::encryption::tunnel_of;
 use crate::network::hosts::{answers_probes, data_address};
-use crate::network::old;
 use crate::slot::restraint::restraint;
 use crate::store::Store;
 
@@ -190,7 +189,7 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
 /// Returns a node's end of the tunnel, if the node is on this encrypted network.
 pub(super) fn peer(store: &Store, network: NetworkId, id: NodeId) -> Option<AssignmentItem> {
     tunnel_of(store, network)?;
-    let node = store.node(id).filter(|_| old::admits(store, network, id))?;
+    let node = store.node(id)?;
     let is_on_mesh = node.ingress_address.is_some() && store.network(network)?.spec.ingress;
     if !is_on_mesh && !store.is_node_on_network(id, network) {
         return None;
@@ -244,7 +243,7 @@ pub(super) fn task_endpoint(
     let hostname = node
         .filter(|_| is_started)
         .and_then(|node| hostname(task, node));
-    // Nodes of release 485eb5d add the task's address to the virtual address under the name of its service.
+    // A host name that equals a name of the service counts only while the service has no task that answers.
     let hostname = hostname.filter(|name| {
         let aliases = task.spec.networks.iter().flat_map(|one| &one.aliases);
         let mut taken = aliases.map(String::as_str).chain([&*task.service_name]);

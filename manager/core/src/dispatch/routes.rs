@@ -1,4 +1,4 @@
-//! The records of routes. Older agents cannot decode them, so they are no part of the mesh's shared contents.
+//! The records of routes. They are no part of the mesh's shared contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::dashboard;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Service, Task};
 use shoal_proto::route::{CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord};
 use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
@@ -37,7 +36,7 @@ pub(super) fn records(store: &Store, node: NodeId) -> Vec<AssignmentItem> {
 
 fn proxy(store: &Store, node: NodeId) -> Option<Arc<ProxyRecord>> {
     let node = store.node(node).filter(|_| store.has_routes())?;
-    let cluster = store.cluster().filter(|_| node.supports(Feature::Routes))?;
+    let cluster = store.cluster()?;
     let spec = &cluster.spec.routing;
     let account = cluster.route_keys.account.as_ref();
     Some(Arc::new(ProxyRecord {

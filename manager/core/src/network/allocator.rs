@@ -32,7 +32,6 @@ use crate::store::draft::Draft;
 
 pub(crate) use former::{former_networks, has_former_networks};
 pub use growth::Shortage;
-pub(super) use growth::members;
 pub(crate) use growth::{check_addition, grown, with_subnet};
 pub(crate) use ipv6::overlapping_ipv6;
 pub(crate) use network::{allocate_networks, allocate_nodes};

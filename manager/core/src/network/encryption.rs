@@ -10,7 +10,6 @@ use shoal_proto::id::NetworkId;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{NetworkSpec, Protocol};
 
-use super::old;
 use crate::store::{Store, host_ports, ingress_ports};
 
 pub(crate) fn settings(store: &Store) -> EncryptionSpec {
@@ -40,9 +39,6 @@ pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Fai
         return Ok(());
     }
 
-    if spec.ingress {
-        old::check_encryption(store, "the routing mesh")?;
-    }
     check_port(store, settings(store).tunnel.port)
 }
 
@@ -50,9 +46,6 @@ pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Fai
 pub(crate) fn check_cluster(wanted: EncryptionSpec, store: &Store) -> Result<(), Failure> {
     let present = settings(store);
     let begins = wanted.covers_all && !present.covers_all;
-    if begins {
-        old::check_encryption(store, "all networks")?;
-    }
     if begins || wanted.tunnel.port != present.tunnel.port {
         check_port(store, wanted.tunnel.port)?;
     }

@@ -6,7 +6,6 @@ use ipnet::Ipv4Net;
 use shoal_proto::host_network::{
     ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
 };
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::Protocol;
 
@@ -27,7 +26,7 @@ pub(crate) fn data_address(node: &Node) -> Option<std::net::IpAddr> {
 
 /// Returns whether a missing answer of the node to a probe means that the data path is faulty.
 pub(crate) fn answers_probes(node: &Node) -> bool {
-    node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)
+    node.status.is_responsive() && !node.status.restarting && node.description.is_some()
 }
 
 /// Returns the networks that the hosts use: their bridges, their contacts, and those of their routes that count.
@@ -74,22 +73,13 @@ pub fn overlap_warning(store: &Store, subnet: Ipv4Net) -> Option<String> {
 
 /// Returns the MTU in bytes that the paths between the nodes carry, as far as the nodes know. A larger MTU
 /// than Ethernet's on the hosts says nothing about the routers between them.
-///
-/// Returns `None` if a node would ignore the value, and send packets that are too large for the others.
-pub(crate) fn path_mtu(store: &Store) -> Option<u32> {
-    let ready = || {
-        store
-            .nodes()
-            .filter(|node| node.status.state == NodeState::Ready)
-    };
-    if !store.allows(Feature::HostNetworks)
-        || !ready().all(|node| node.supports(Feature::HostNetworks))
-    {
-        return None;
-    }
+pub(crate) fn path_mtu(store: &Store) -> u32 {
+    let ready = store
+        .nodes()
+        .filter(|node| node.status.state == NodeState::Ready);
 
     let mut smallest = ETHERNET_MTU;
-    for host in ready().filter_map(|node| report(node)) {
+    for host in ready.filter_map(|node| report(node)) {
         let faults = host
             .faulty_paths
             .values()
@@ -100,7 +90,7 @@ pub(crate) fn path_mtu(store: &Store) -> Option<u32> {
         });
         smallest = measured.chain(host.mtu).fold(smallest, u32::min);
     }
-    Some(smallest.max(SMALLEST_PATH_MTU))
+    smallest.max(SMALLEST_PATH_MTU)
 }
 
 /// Returns the ports that the cluster itself needs, each with its purpose. A worker needs its cluster port

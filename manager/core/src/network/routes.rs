@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use shoal_proto::certificate::{KeyPair, Private};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, Secret, Service};
 use shoal_proto::route::{
     Guard, HTTP_PORT, HTTPS_PORT, OwnCertificate, Route, is_below, is_local, parse_users,
@@ -33,7 +32,7 @@ pub enum Issuer<'a> {
 
 /// Returns whether a node opens the ports 80 and 443 while routes exist.
 pub fn serves(store: &Store, node: &Node) -> bool {
-    node.supports(Feature::Routes) && constraint::all_match(&store.routing().nodes, node)
+    node.description.is_some() && constraint::all_match(&store.routing().nodes, node)
 }
 
 /// Returns `None` if the host has no route for HTTPS. An own certificate of one route covers all routes of its host.

@@ -28,7 +28,7 @@ use crate::dispatch::{Hub, full};
 use crate::report::boot::obstacles;
 use crate::services::revision;
 use crate::store::change::Change;
-use crate::store::newer::raise;
+use crate::store::migrate::raise;
 use crate::testing::{Disks, World, global, image, on, overlay, replicated, with_task};
 
 fn writing(spec: ServiceSpec, affinity: Option<VolumeAffinity>) -> ServiceSpec {
@@ -164,7 +164,7 @@ fn a_task_without_a_restraint_is_not_copied() {
 }
 
 #[test]
-fn a_service_may_opt_out_before_the_level_rises() {
+fn a_service_that_has_opted_out_at_level_4_does_not_boot_alone() {
     let mut world = World::with_level(1, 4);
     let mut spec = replicated("web", 1);
     spec.labels.insert(BOOT_ALONE.into(), "false".into());
@@ -273,18 +273,16 @@ proptest! {
 }
 
 #[test]
-fn the_count_of_restarts_never_falls_and_needs_its_level() {
-    for (level, expected) in [(5, 2), (4, 0)] {
-        let mut world = World::with_level(1, level);
-        let web = world.create(replicated("web", 1));
-        world.run();
-        for restarts in [2, 1] {
-            world.report_change(&world.running(web)[0], |status| {
-                status.listens = true;
-                status.restarts = restarts;
-            });
-            assert_eq!(world.running(web)[0].status.restarts, expected);
-        }
+fn the_count_of_restarts_never_falls() {
+    let mut world = World::new(1);
+    let web = world.create(replicated("web", 1));
+    world.run();
+    for restarts in [2, 1] {
+        world.report_change(&world.running(web)[0], |status| {
+            status.listens = true;
+            status.restarts = restarts;
+        });
+        assert_eq!(world.running(web)[0].status.restarts, 2);
     }
 }
 

@@ -192,34 +192,6 @@ fn another_order_frees_an_update_that_lacks_room() {
 }
 
 #[test]
-fn a_returning_node_stops_the_old_task_before_it_starts_the_new_one_at_level_3() {
-    let mut world = World::with_level(1, 3);
-    let web = world.create(global("web"));
-    world.run();
-    world.lose(1);
-    world.settle();
-    world.stubborn = true;
-    world.back(1);
-    world.settle();
-    assert_eq!(
-        world.show(web),
-        "0 n1 shutdown/running v1\n0 n1 ready/assigned v1"
-    );
-    world.agents();
-    world.settle();
-    assert_eq!(
-        world.show(web),
-        "0 n1 shutdown/running v1\n0 n1 ready/ready v1"
-    );
-    world.stubborn = false;
-    world.run();
-    assert_eq!(
-        world.show(web),
-        "0 n1 shutdown/shutdown v1\n0 n1 running/running v1"
-    );
-}
-
-#[test]
 fn a_node_that_is_full_keeps_its_task_waiting_and_says_why() {
     let mut world = World::new(1);
     let web = world.create(with_task(global("web"), |task| {

@@ -69,12 +69,6 @@ fn waiting(world: &World, service: ServiceId) -> (String, Option<Cause>) {
     (task.status.error.clone(), task.status.cause)
 }
 
-fn set_level(world: &mut World, node: u128, level: u32) {
-    world.change_node(node, |node| {
-        node.description.as_mut().unwrap().level = level
-    });
-}
-
 fn add(world: &mut World, id: NetworkId, subnet: &str) -> Result<(), String> {
     let subnets = vec![subnet.parse().unwrap()];
     let answer = world.request(ControlRequest::AddSubnets { id, subnets });
@@ -160,29 +154,7 @@ fn a_new_subnet_avoids_routes_connections_and_excluded_ranges() {
 }
 
 #[test]
-fn an_older_node_or_level_keeps_a_network_from_growing() {
-    let (mut world, network) = with_small_network(World::new(2));
-    set_level(&mut world, 2, 3);
-    let web = deploy(&mut world, replicated("web", 12), network);
-    world.scale(web, 14);
-    world.run();
-    assert!(waiting(&world, web).0.contains("node n2 needs an upgrade"));
-
-    set_level(&mut world, 2, 4);
-    world.run();
-    assert_eq!(world.running(web).len(), 14);
-
-    let (mut world, network) = with_small_network(World::with_level(1, 3));
-    let web = deploy(&mut world, replicated("web", 14), network);
-    let (error, cause) = waiting(&world, web);
-    assert!(
-        error.contains("has not reached level 4") && cause.is_none(),
-        "{error}"
-    );
-}
-
-#[test]
-fn the_mesh_grows_for_nodes_and_tasks_and_then_leaves_older_nodes_out() {
+fn the_mesh_grows_for_nodes_and_tasks() {
     let mut world = World::new(300);
     let mut spec = replicated("web", 300);
     spec.endpoint.ports = vec![port(8080, 80)];
@@ -201,20 +173,6 @@ fn the_mesh_grows_for_nodes_and_tasks_and_then_leaves_older_nodes_out() {
             .all(|node| node.ingress_address.is_some())
     );
 
-    let old = world.add_node(301);
-    set_level(&mut world, 301, 3);
-    world.scale(web, 301);
-    world.run();
-    let node = world.store.node(old).unwrap();
-    assert_eq!(node.ingress_address, None);
-    assert_eq!(
-        crate::report::trouble::hosts::of(&world.store, node)[0]
-            .kind
-            .row()
-            .node,
-        Some("mesh")
-    );
-    assert!(!world.on_nodes(web).contains_key(&301));
     assert!(
         add(&mut world, mesh, "172.30.0.0/24")
             .unwrap_err()

@@ -19,10 +19,6 @@ fn report(world: &mut World, node: u128, change: impl FnOnce(&mut HostNetwork)) 
     });
 }
 
-fn downgrade(world: &mut World, node: u128) {
-    world.change_node(node, |node| node.description.as_mut().unwrap().level = 2);
-}
-
 fn allocate(world: &mut World, name: &str) -> NetworkAllocation {
     world.settle();
     let id = world.create_network(overlay(name));
@@ -59,7 +55,7 @@ fn new_subnets_avoid_the_networks_of_all_hosts_as_far_as_the_pools_allow() {
 }
 
 #[test]
-fn new_networks_get_the_smallest_known_mtu_unless_a_release_would_ignore_it() {
+fn new_networks_get_the_smallest_known_mtu() {
     let mut world = World::new(2);
     report(&mut world, 1, |host| host.mtu = Some(9001));
     assert_eq!(allocate(&mut world, "jumbo").path_mtu, Some(1500));
@@ -70,10 +66,6 @@ fn new_networks_get_the_smallest_known_mtu_unless_a_release_would_ignore_it() {
     let fault = (NodeId::from_bits(2), PathFault::Narrow { mtu: 1280 });
     report(&mut world, 1, |host| host.faulty_paths = [fault].into());
     assert_eq!(allocate(&mut world, "measured").path_mtu, Some(1280));
-
-    downgrade(&mut world, 2);
-    assert_eq!(allocate(&mut world, "mixed").path_mtu, None);
-    assert_eq!(allocate(&mut World::with_level(1, 2), "old").path_mtu, None);
 }
 
 #[test]
@@ -108,7 +100,7 @@ fn problems_name_only_peers_that_should_answer_and_ports_that_are_published() {
         host.taken_ports = [(Protocol::Tcp, 22), (Protocol::Tcp, 23)].into();
     });
     world.lose(3);
-    downgrade(&mut world, 4);
+    world.change_node(4, |node| node.description = None);
     world.change_node(5, |node| node.status.restarting = true);
 
     let shown = |world: &World| {

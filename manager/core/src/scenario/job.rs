@@ -340,7 +340,6 @@ fn bad_jobs_are_refused_by_name() {
     assert!(refusal(&mut world, updating).contains("update config"));
     assert!(refusal(&mut world, job(1, 0)).contains("MaxConcurrent"));
     assert!(refusal(&mut world, job(u64::MAX, 1)).contains("TotalCompletions"));
-    assert!(refusal(&mut World::with_level(1, 2), job(1, 1)).contains("upgraded"));
 
     let web = world.create(replicated("web", 1));
     assert!(

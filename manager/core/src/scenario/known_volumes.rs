@@ -12,6 +12,7 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::{Cluster, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
@@ -22,7 +23,6 @@ use shoal_proto::volume::{
 use crate::dispatch::Hub;
 use crate::store::change::Change;
 use crate::store::check_indexes;
-use crate::store::newer::LEVEL;
 use crate::testing::{World, replicated, with_task};
 use crate::volumes::{self, State, records};
 

@@ -64,13 +64,11 @@ fn only_a_whole_update_without_a_listener_ends_the_waiting() {
 }
 
 #[test]
-fn jobs_and_lower_levels_learn_nothing() {
-    for (level, mode) in [(3, ServiceMode::Global), (4, ServiceMode::GlobalJob)] {
-        let mut world = World::with_level(1, level);
-        let mut spec = replicated("web", 1);
-        spec.mode = mode;
-        let web = world.create(spec);
-        listen(&mut world, web);
-        assert!(!world.service(web).listens);
-    }
+fn jobs_learn_nothing() {
+    let mut world = World::new(1);
+    let mut spec = replicated("web", 1);
+    spec.mode = ServiceMode::GlobalJob;
+    let web = world.create(spec);
+    listen(&mut world, web);
+    assert!(!world.service(web).listens);
 }

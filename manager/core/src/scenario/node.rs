@@ -38,33 +38,6 @@ fn the_tasks_of_a_lost_node_run_elsewhere_at_once_and_stop_when_it_returns() {
 }
 
 #[test]
-fn beside_older_managers_a_drained_node_is_emptied_without_delay_but_in_order() {
-    let mut world = World::with_level(2, 2);
-    world.availability(2, Availability::Pause);
-    let web = world.create(replicated("web", 2));
-    world.run();
-    assert_eq!(
-        world.on_nodes(web).into_iter().collect::<Vec<_>>(),
-        [(1, 2)]
-    );
-    world.availability(2, Availability::Active);
-    world.availability(1, Availability::Drain);
-    world.settle();
-    assert_eq!(
-        world.show(web),
-        "1 n1 shutdown/running v1\n1 n2 ready/assigned v1\n2 n1 shutdown/running v1\n2 n2 \
-         ready/assigned v1",
-        "the new ones wait until the old ones stopped"
-    );
-    world.run();
-    assert_eq!(
-        world.on_nodes(web).into_iter().collect::<Vec<_>>(),
-        [(2, 2)]
-    );
-    assert_eq!(world.running(web).len(), 2);
-}
-
-#[test]
 fn a_paused_node_keeps_its_tasks_and_gets_no_new_ones() {
     let mut world = World::new(2);
     let web = world.create(replicated("web", 2));

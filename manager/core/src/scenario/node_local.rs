@@ -72,24 +72,7 @@ fn a_container_keeps_the_network_from_being_removed() {
 }
 
 #[test]
-fn tasks_and_containers_stay_off_old_nodes() {
-    let mut world = World::new(1);
-    world.change_node(1, |node| node.description.as_mut().unwrap().level = 2);
-    let lan = world.create_network(macvlan("here"));
-    let web = world.create(web(lan));
-    world.run();
-
-    let waiting = &world.runnable(web)[0].status.error;
-    assert!(waiting.contains("too old for the networks"), "{waiting}");
-    let refused = world.attach(1, joining("lan", "a")).expect_err("too old");
-    assert!(refused.message.ends_with("upgrade the node"));
-}
-
-#[test]
 fn networks_that_cannot_work_are_refused() {
-    let mut old = World::with_level(1, 2);
-    assert!(refusal(&mut old, macvlan("here")).ends_with("upgrade all managers"));
-
     let mut world = World::new(1);
     let same_range_everywhere = NetworkSpec {
         driver_options: [("parent".to_owned(), "eth0".to_owned())].into(),

@@ -381,31 +381,6 @@ fn reservations_are_kept_until_the_container_is_gone() {
     );
 }
 
-#[test]
-fn tasks_with_newer_templates_wait_for_a_node_that_knows_them() {
-    let mut world = World::new(1);
-    let install = |world: &mut World, level| {
-        world.change_node(1, |node| node.description.as_mut().unwrap().level = level);
-    };
-    install(&mut world, 0);
-    let plain = world.create(with_task(replicated("plain", 1), |task| {
-        task.container.hostname = "{{.Task.Slot}}".into();
-    }));
-    let newer = world.create(with_task(replicated("newer", 1), |task| {
-        task.container.hostname = "{{or .Task.Slot `1`}}".into();
-    }));
-    world.run();
-    assert_eq!(world.running(plain).len(), 1);
-    assert_eq!(
-        waits_because(&world, newer),
-        "no suitable node: 1 node has a release that is too old for the templates of the service"
-    );
-
-    install(&mut world, 2);
-    world.run();
-    assert_eq!(world.running(newer).len(), 1, "{}", world.show(newer));
-}
-
 /// Returns how many more tasks of a service the fullest group of `size` nodes has than the emptiest.
 fn imbalance(world: &World, id: ServiceId, nodes: u128, size: usize) -> usize {
     let placed = world.on_nodes(id);

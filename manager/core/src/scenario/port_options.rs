@@ -2,11 +2,9 @@
 
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{PortConfig, PortScope, ServiceSpec};
 
 use crate::dispatch::full;
-use crate::services::validate;
 use crate::testing::{World, port, replicated};
 
 fn publishing(port: PortConfig) -> ServiceSpec {
@@ -29,38 +27,13 @@ fn scoped() -> PortConfig {
     }
 }
 
-/// Returns a cluster whose second node has the release before.
-fn mixed() -> World {
-    let mut world = World::new(2);
-    for (number, level) in [(1, LEVEL), (2, 2)] {
-        world.change_node(number, |node| {
-            node.description.as_mut().unwrap().level = level
-        });
-    }
-    world
-}
-
 fn items(world: &World) -> Vec<AssignmentItem> {
     full(&world.store, NodeId::from_bits(2)).put
 }
 
 #[test]
-fn the_options_need_new_managers_and_new_nodes() {
-    for port in [keeping(), scoped()] {
-        let spec = publishing(port);
-        let refusal = validate::service(&spec, &World::with_level(1, 2).store).unwrap_err();
-        assert!(refusal.message.contains("needs level 3"), "{refusal}");
-
-        let mut world = mixed();
-        let web = world.create(spec);
-        world.run();
-        assert_eq!(world.on_nodes(web), [(1, 2)].into());
-    }
-}
-
-#[test]
-fn an_old_node_does_not_see_a_port_with_scopes() {
-    let mut world = mixed();
+fn a_port_with_scopes_keeps_its_number_and_travels_apart() {
+    let mut world = World::new(2);
     let web = world.create(publishing(port(0, 80)));
     world.run();
     let number = world.service(web).endpoint.ports[0].published;
@@ -78,7 +51,7 @@ fn an_old_node_does_not_see_a_port_with_scopes() {
 
 #[test]
 fn tasks_without_a_way_back_keep_their_former_ports() {
-    let mut world = mixed();
+    let mut world = World::new(2);
     let web = world.create(publishing(port(8080, 80)));
     world.run();
 

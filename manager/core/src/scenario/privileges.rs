@@ -5,13 +5,14 @@ use std::sync::Arc;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::Extended;
-use shoal_proto::extension::host::{DEVICE, GPUS, PRIVILEGED, SERVICE_PRIVILEGES, SHM_SIZE};
+use shoal_proto::extension::host::{DEVICE, GPUS, PRIVILEGED, SERVICE_PRIVILEGES};
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::{FailureAction, Mount, MountKind, ServiceSpec, UpdateConfig};
 
 use crate::services::revision::{Rollback, roll_back};
 use crate::store::change::Change;
-use crate::store::newer::{LEVEL, raise};
+use crate::store::migrate::raise;
 use crate::testing::{Fate, World, image, replicated, with_task};
 
 fn labelled(label: &str, value: &str) -> ServiceSpec {
@@ -137,29 +138,6 @@ fn a_service_that_was_created_while_the_setting_fell_gets_no_node() {
 }
 
 #[test]
-fn older_managers_and_workers_get_no_new_option() {
-    let with_fluentd = with_task(replicated("web", 1), |task| {
-        task.log_driver.get_or_insert_default().name = "fluentd".into()
-    });
-    for spec in [labelled(SHM_SIZE, "1g"), with_tmpfs("exec"), with_fluentd] {
-        let mut world = World::with_level(1, 2);
-        assert!(refusal(&mut world, spec.clone()).contains("upgraded"));
-        assert!(allow(&mut world, "all").is_err());
-
-        world.apply(&raise(&world.store, LEVEL));
-        world.change_node(1, |node| node.description.as_mut().unwrap().level = 2);
-        let web = world.create(spec);
-        world.run();
-        assert!(
-            world.runnable(web)[0]
-                .status
-                .error
-                .contains("too old for the options")
-        );
-    }
-}
-
-#[test]
 fn a_rise_from_level_3_repeats_no_migration() {
     let mut world = World::with_level(1, 3);
     allow(&mut world, "all").unwrap();
@@ -196,10 +174,10 @@ fn labels_from_an_older_release_never_take_effect() {
         .insert(SERVICE_PRIVILEGES.into(), "all".into());
     world.apply(&[Change::put(service), Change::put(old)]);
 
+    world.apply(&raise(&world.store, LEVEL));
+
     // A client sends the labels back with each update, and the API parses them.
     let resend = |spec: &mut ServiceSpec| *spec = spec.clone().with_extensions().unwrap();
-    world.update(web, resend);
-    world.apply(&raise(&world.store, LEVEL));
     world.update(web, resend);
 
     assert_eq!(

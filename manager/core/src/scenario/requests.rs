@@ -1,17 +1,14 @@
 //! Invalid requests: each fails with a clear message and the right kind of error, and changes
 //! nothing.
 
-use std::sync::Arc;
-
 use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
 use shoal_proto::spec::{
-    ConfigReference, ConfigSpec, EndpointMode, FailureAction, FileTarget, IpamConfig, Mount,
-    NetworkSpec, PublishMode, RegistryAuth, SecretReference, ServiceMode, ServiceSpec, TaskSpec,
-    UpdateConfig,
+    EndpointMode, FailureAction, IpamConfig, Mount, NetworkSpec, PublishMode, SecretReference,
+    ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 use crate::testing::{World, on, overlay, port, replicated, with_task};
@@ -471,54 +468,4 @@ fn cluster_settings() {
             .map(|cluster| cluster.unlock_key.clone()),
         Some(String::new())
     );
-}
-
-#[test]
-fn registry_credentials_are_stored_only_if_all_managers_know_them() {
-    for (level, is_dropped) in [(1, true), (2, false)] {
-        let mut world = World::with_level(1, level);
-        let mut spec = replicated("web", 1);
-        Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::new("login");
-        let id = world.create(spec);
-        let stored = &world.store.service(id).unwrap().spec.task.container;
-        assert_eq!(stored.registry_auth.is_empty(), is_dropped);
-    }
-}
-
-#[test]
-fn newer_templates_are_accepted_only_if_all_managers_know_them() {
-    let text = "{{if .Task.Slot}}yes{{end}}";
-    for (level, is_refused) in [(1, true), (2, false)] {
-        let mut world = World::with_level(1, level);
-        let config = ConfigSpec {
-            name: "page".into(),
-            data: text.into(),
-            is_template: true,
-            ..ConfigSpec::default()
-        };
-        world.request(ControlRequest::CreateConfig(config)).unwrap();
-        let file = ConfigReference {
-            id: world.store.configs().next().unwrap().id,
-            name: "page".into(),
-            target: FileTarget {
-                name: "page".into(),
-                ..FileTarget::default()
-            },
-        };
-        let in_file = with_task(replicated("file", 1), |task| {
-            task.container.configs = vec![file];
-        });
-        let in_variable = with_task(replicated("variable", 1), |task| {
-            task.container.env = vec![format!("A={text}")];
-        });
-        for spec in [in_file, in_variable] {
-            let answer = world.request(ControlRequest::CreateService(Box::new(spec)));
-            assert_eq!(answer.is_err(), is_refused, "{answer:?}");
-            assert!(
-                answer
-                    .err()
-                    .is_none_or(|why| why.message.contains("managers are upgraded"))
-            );
-        }
-    }
 }

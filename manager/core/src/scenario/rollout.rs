@@ -156,7 +156,7 @@ impl Web {
 }
 
 #[test]
-fn commands_and_settings_are_refused_where_they_cannot_work() {
+fn commands_are_refused_where_they_cannot_work() {
     let mut web = Web::crowded(global("web"), 1);
     for (steering, reason) in [
         (Steering::Pause, "no running update"),
@@ -169,24 +169,6 @@ fn commands_and_settings_are_refused_where_they_cannot_work() {
         let refusal = web.ask(steering).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");
     }
-
-    web.world = World::with_level(1, 2);
-    assert!(
-        web.ask(Steering::Rebalance)
-            .unwrap_err()
-            .contains("level 3")
-    );
-    let mut canary = replicated("web", 2);
-    canary.canaries = Some(1);
-    let refusal = web
-        .world
-        .request(ControlRequest::CreateService(Box::new(canary)))
-        .unwrap_err();
-    assert!(
-        refusal
-            .message
-            .starts_with("shoal.update-canary needs level 3")
-    );
 }
 
 proptest! {

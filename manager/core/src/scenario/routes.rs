@@ -9,7 +9,6 @@ use shoal_proto::autoscale::Bounds;
 use shoal_proto::certificate::{Certificate, Issued};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::LEVEL;
 use shoal_proto::object::Cluster;
 use shoal_proto::route::{RouteRecord, RoutingSpec, parse_routes};
 use shoal_proto::spec::{
@@ -32,18 +31,6 @@ fn routed(name: &str, routes: &str) -> ServiceSpec {
 fn in_stack(stack: &str, mut spec: ServiceSpec) -> ServiceSpec {
     spec.labels.insert(NAMESPACE_LABEL.into(), stack.into());
     spec
-}
-
-fn set_level(world: &mut World, node: u128, level: u32) {
-    world.change_node(node, |node| {
-        node.description.as_mut().unwrap().level = level
-    });
-}
-
-fn cluster(nodes: u128) -> World {
-    let mut world = World::new(nodes);
-    (1..=nodes).for_each(|node| set_level(&mut world, node, LEVEL));
-    world
 }
 
 fn set_routing(world: &mut World, change: impl FnOnce(&mut RoutingSpec)) {
@@ -88,7 +75,7 @@ fn record(world: &World, service: ServiceId) -> RouteRecord {
 
 #[test]
 fn only_the_first_route_replaces_tasks() {
-    let mut world = cluster(2);
+    let mut world = World::new(2);
     let web = world.create(replicated("web", 2));
     world.run();
     let ids = |world: &World| Vec::from_iter(world.running(web).iter().map(|task| task.id));
@@ -134,7 +121,7 @@ fn only_the_first_route_replaces_tasks() {
 
 #[test]
 fn a_host_belongs_to_one_stack_unless_it_is_shared() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     world.create(in_stack(
         "shop",
         routed("web", "a.test:80,redirect-from=www.a.test"),
@@ -176,7 +163,7 @@ fn a_host_belongs_to_one_stack_unless_it_is_shared() {
 
 #[test]
 fn routes_and_published_web_ports_exclude_each_other() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let mut proxy = replicated("proxy", 1);
     proxy.endpoint.ports = vec![port(443, 443)];
     let id = world.create(proxy.clone());
@@ -216,7 +203,7 @@ fn with_edge(mut world: World) -> World {
 
 #[test]
 fn another_proxy_has_the_web_ports_on_the_nodes_that_serve_no_routes() {
-    let mut world = with_edge(cluster(3));
+    let mut world = with_edge(World::new(3));
     let proxy = world.create(other_proxy("node.labels.edge!=yes"));
     world.create(routed("web", "a.test:80"));
     world.run();
@@ -234,7 +221,7 @@ fn another_proxy_has_the_web_ports_on_the_nodes_that_serve_no_routes() {
 
 #[test]
 fn no_node_gets_both_the_routes_and_another_proxy() {
-    let mut world = with_edge(cluster(2));
+    let mut world = with_edge(World::new(2));
     let proxy = world.create(other_proxy("node.hostname==n1"));
     assert!(refusal(&world, &routed("web", "a.test:80")).contains("node n1 would have both"));
 
@@ -252,40 +239,11 @@ fn no_node_gets_both_the_routes_and_another_proxy() {
     world.update(web, |spec| spec.routes.clear());
     world.run();
     assert_eq!(world.running(proxy).len(), 1);
-
-    let mut world = with_edge(World::with_level(2, 4));
-    world.create(other_proxy("node.labels.edge!=yes"));
-    assert!(refusal(&world, &routed("web", "a.test:80")).contains("need level 5"));
-}
-
-#[test]
-fn old_managers_refuse_routes_and_old_nodes_get_none() {
-    let spec = routed("web", "a.test:80");
-    let mut labelled = spec.clone();
-    labelled
-        .labels
-        .insert("shoal.route".into(), "a.test:80".into());
-    assert!(refusal(&World::with_level(1, 3), &labelled).contains("needs level 4"));
-
-    let mut world = cluster(2);
-    set_level(&mut world, 2, 3);
-    let web = world.create(spec);
-    world.run();
-    assert_eq!(world.on_nodes(web), [(1, 2)].into());
-    assert!(records(&world, 2).is_empty());
-
-    let mut spec = replicated("old", 4);
-    spec.endpoint.ports = vec![port(8080, 80)];
-    let old = world.create(spec.clone());
-    world.run();
-    spec.routes = parse_routes("b.test:80").unwrap();
-    let refused = validate::service_update(&world.service(old), &spec, &world.store);
-    assert!(refused.unwrap_err().message.contains("node n2"));
 }
 
 #[test]
 fn a_host_keeps_its_own_certificate_until_the_next_is_issued() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let secret = SecretSpec {
         name: "site".into(),
         data: "\u{feff}-----END A----------BEGIN A-----"
@@ -316,7 +274,7 @@ fn a_host_keeps_its_own_certificate_until_the_next_is_issued() {
 
 #[test]
 fn the_number_in_a_stack_file_does_not_shrink_a_service_that_scales_itself() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let mut spec = in_stack("shop", replicated("web", 8));
     spec.autoscale.bounds = Some(Bounds { min: 2, max: 10 });
     let web = world.create(spec);
@@ -331,7 +289,7 @@ fn the_number_in_a_stack_file_does_not_shrink_a_service_that_scales_itself() {
 
 #[test]
 fn old_tasks_keep_their_port_while_an_update_changes_it() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let mut spec = routed("web", "a.test:80");
     spec.canaries = Some(1);
     let web = world.create(spec);
@@ -363,7 +321,7 @@ fn old_tasks_keep_their_port_while_an_update_changes_it() {
 
 #[test]
 fn differences_lead_to_the_complete_records_and_only_serving_nodes_get_keys() {
-    let mut world = cluster(2);
+    let mut world = World::new(2);
     let mut hub = Hub::new(world.store.clone());
     let mut known = [1, 2].map(|node| {
         hub.attach(NodeId::from_bits(node));

@@ -1,20 +1,20 @@
 //! Takes the row of every setting through every level.
 
 use std::fmt::Debug;
-use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{BOOT_ALONE, Extended, Extension, NODE_REMOVE_AFTER};
+use shoal_proto::extension::{BOOT_ALONE, Below, Extended, Extension, HOLD_LEVEL, OldLabel};
 use shoal_proto::id::ServiceId;
+use shoal_proto::level::{LEVEL, OLDEST_LEVEL};
 use shoal_proto::object::{Cluster, Service};
-use shoal_proto::old::settings::{Below, OldLabel};
 use shoal_proto::spec::{ClusterSpec, Labels, ServiceSpec};
 
 use crate::store::Store;
 use crate::store::change::Change;
-use crate::store::newer::{FIRST_LEVEL, LEVEL, raise, restrict};
-use crate::store::old::specs;
+use crate::store::migrate::raise;
+use crate::store::newer::restrict;
+use crate::store::newer::specs;
 use crate::testing::{World, port, replicated, with_task};
 
 /// A kind of spec, of which the store has one.
@@ -85,7 +85,7 @@ fn take_through<S: Subject>(row: &Extension<S>, first: u32) {
     let with = |label: &str| S::labelled([(label.into(), row.example.into())].into());
     let parsed = with(label).with_extensions().unwrap();
     for other in S::extensions() {
-        let is_own = other.label == label && Below::of(label) != Below::Works;
+        let is_own = other.label == label && label != HOLD_LEVEL;
         assert_eq!(other.is_set(&parsed), is_own, "{label}, {}", other.label);
     }
 
@@ -122,10 +122,18 @@ fn take_through<S: Subject>(row: &Extension<S>, first: u32) {
 
 #[test]
 fn every_setting_is_treated_as_its_row_says_at_every_level() {
-    for level in FIRST_LEVEL..=LEVEL {
+    for level in OLDEST_LEVEL..=LEVEL {
         ServiceSpec::extensions().for_each(|row| take_through(row, level));
         ClusterSpec::extensions().for_each(|row| take_through(row, level));
     }
+}
+
+#[test]
+fn every_setting_that_the_previous_release_lacks_has_a_row() {
+    let labels = ServiceSpec::extensions().map(|row| row.label);
+    let labels = labels.chain(ClusterSpec::extensions().map(|row| row.label));
+    let released = labels.filter(|label| Below::of(label) == Below::Works);
+    assert_eq!(released.count(), 71, "add the new setting to `Below`");
 }
 
 #[test]
@@ -144,22 +152,6 @@ fn every_setting_among_the_labels_of_a_container_gets_a_warning() {
         assert!(
             matches!(&warnings[..], [one] if one.starts_with(label) && one.contains(cure)),
             "{warnings:?}"
-        );
-    }
-}
-
-#[test]
-fn days_are_refused_while_a_manager_may_not_know_them() {
-    for (text, level, is_valid) in [("30d", 4, true), ("30d", 3, false), ("720h", 3, true)] {
-        let spec = ClusterSpec::labelled([(NODE_REMOVE_AFTER.into(), text.into())].into());
-        let spec = spec.with_extensions().unwrap();
-        assert_eq!(spec.node_remove_after, Some(Duration::from_hours(720)));
-
-        let world = World::with_level(0, level);
-        assert_eq!(
-            spec.check(&world.store).is_ok(),
-            is_valid,
-            "{text} at {level}"
         );
     }
 }

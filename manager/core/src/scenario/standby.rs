@@ -148,13 +148,3 @@ fn the_plan_that_places_a_start_first_successor_gives_the_old_task_up() {
     assert!(world.store.tasks().any(starts));
     assert!(!has_standby(&world));
 }
-
-#[test]
-fn level_3_has_no_standby() {
-    let mut world = World::with_level(1, 3);
-    world.create(replicated("web", 1));
-    world.run();
-    world.cut_off([1]);
-    world.run();
-    assert!(world.store.tasks().all(|task| !task.is_on_standby));
-}

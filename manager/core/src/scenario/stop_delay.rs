@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU32;
 
-use shoal_proto::control::ControlRequest;
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, replicated, with_task};
@@ -31,7 +30,7 @@ fn a_new_delay_covers_the_running_task_and_its_successor_waits() {
 }
 
 #[test]
-fn tasks_on_lost_or_older_nodes_get_no_delay() {
+fn tasks_on_lost_nodes_and_those_of_level_3_get_no_delay() {
     let mut world = World::new(3);
     world.change_node(2, |node| node.description.as_mut().unwrap().level = 3);
     let web = world.create(replicated("web", 3));
@@ -45,13 +44,4 @@ fn tasks_on_lost_or_older_nodes_get_no_delay() {
         .tasks()
         .filter(|task| task.stop_delay_ms.is_some());
     assert!(delayed.map(|task| task.node_id.unwrap().bits()).eq([1]));
-}
-
-#[test]
-fn a_delay_needs_its_level() {
-    let mut spec = replicated("web", 1);
-    spec.stop_delay_ms = DELAY_MS;
-    let request = ControlRequest::CreateService(Box::new(spec));
-    let refusal = World::with_level(1, 3).request(request).unwrap_err();
-    assert!(refusal.message.contains("stop-delay needs level 4"));
 }

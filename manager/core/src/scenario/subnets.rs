@@ -137,19 +137,3 @@ fn a_fixed_ipv6_address_selects_its_ipv4_address() {
     assert!(attach("app", "c", "10.5.0.4", "fd00:5::5").contains("belongs to 10.5.0.5"));
     assert!(attach("plain", "c", "", "fd00:5::5").ends_with("has no IPv6"));
 }
-
-#[test]
-fn older_releases_get_no_such_networks() {
-    for subnets in ["ipv6", "10.5.0.0/24 10.6.0.0/24"] {
-        let message = refusal(&mut World::with_level(1, 2), network("app", subnets));
-        assert!(message.contains("needs level 3"), "{message}");
-
-        let mut world = World::new(2);
-        world.change_node(2, |node| node.description.as_mut().unwrap().level = 2);
-        let app = create(&mut world, "app", subnets);
-        let web = deploy(&mut world, 4, app);
-        assert_eq!(world.on_nodes(web), [(1, 4)].into());
-        let failure = world.attach(2, joining("app", "c")).unwrap_err();
-        assert!(failure.message.ends_with("upgrade the node"));
-    }
-}

@@ -22,7 +22,6 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::store::newer::FIRST_LEVEL;
 use crate::testing::{Fate, World, image, port, replicated, with_task};
 
 fn config() -> UpdateConfig {
@@ -111,26 +110,6 @@ fn stop_first_goes_slot_by_slot() {
     );
     assert_eq!((status.total_slots, status.failed_slots), (3, 0));
     assert_eq!(status.completed_at, world.now);
-}
-
-/// A manager of release 485eb5d may take over at any time. It starts a prepared task as soon as no task of the
-/// slot is being stopped.
-#[test]
-fn beside_older_managers_the_old_task_stops_before_the_new_one_is_prepared() {
-    let mut world = World::with_level(3, FIRST_LEVEL);
-    let web = world.create(with(config(), 3));
-    world.run();
-    world.pass(60);
-    world.update(web, |spec| image(spec, "web:2"));
-    for _ in 0..60 {
-        world.turn();
-        for slot in 1..=3 {
-            let tasks = world.store.tasks_of_slot(web, slot);
-            let wanted = tasks.filter(|task| task.is_alive()).count();
-            assert!(wanted <= 1, "{}", world.show(web));
-        }
-    }
-    assert_eq!(world.update_state(web), "completed", "{}", world.show(web));
 }
 
 #[test]

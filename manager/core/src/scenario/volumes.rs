@@ -6,11 +6,12 @@ use std::time::Duration;
 use shoal_proto::control::{ControlRequest, ControlResponse, Report};
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{Availability, Mount, MountKind, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
 
 use crate::report::incident::{Incident, incidents};
-use crate::store::newer::{LEVEL, raise};
+use crate::store::migrate::raise;
 use crate::testing::{World, image, replicated, with_task};
 
 fn spec(volume_affinity: Option<VolumeAffinity>) -> ServiceSpec {
@@ -84,22 +85,16 @@ impl Database {
 
 #[test]
 fn a_slot_returns_after_crashes_an_update_and_a_scale_to_zero() {
-    for level in [3, LEVEL] {
-        let mut db = Database::of(spec(None), level);
-        for _ in 0..7 {
-            assert_eq!(db.crash(), "n1");
-        }
-        db.world.update(db.id, |spec| image(spec, "web:2"));
-        assert_eq!(db.after(10), "n1");
-        db.scale(&[0, 1]);
-        assert_eq!(db.after(0), "n1");
-        db.world.availability(1, Availability::Pause);
+    let mut db = Database::new(None);
+    for _ in 0..7 {
         assert_eq!(db.crash(), "n1");
-
-        db.world.remove(db.id);
-        db.world.run();
-        assert_eq!(db.world.store.homes_of_service(db.id).count(), 0);
     }
+    db.world.update(db.id, |spec| image(spec, "web:2"));
+    assert_eq!(db.after(10), "n1");
+    db.scale(&[0, 1]);
+    assert_eq!(db.after(0), "n1");
+    db.world.availability(1, Availability::Pause);
+    assert_eq!(db.crash(), "n1");
 }
 
 #[test]
@@ -230,7 +225,6 @@ fn services_of_an_older_level_get_their_homes_and_settings_when_it_rises() {
         .labels
         .insert(VOLUME_AFFINITY.into(), "required".into());
     let mut db = Database::of(labelled, 2);
-    assert_eq!(db.world.store.homes_of_service(db.id).count(), 0);
     db.world.apply(&raise(&db.world.store, LEVEL));
     db.world.lose(1);
     assert!(db.after(600).starts_with("waiting for its data on n1"));

@@ -13,7 +13,7 @@ use shoal_proto::object::{Node, Service, Task};
 use shoal_proto::time::Timestamp;
 
 use super::node::{Candidate, Cluster, Needs};
-use super::{needs_of, spread_value};
+use super::spread_value;
 use crate::cluster::privileges;
 use crate::slot::{Freshness, Source};
 use crate::store::Store;
@@ -120,7 +120,7 @@ fn needs_of_successor(
         successor.ports.clone_from(&service.endpoint.ports);
     }
     privileges::check_task(&successor.spec, store).ok()?;
-    Some(needs_of(store, &successor))
+    Some(Needs::of(&successor))
 }
 
 /// Nodes are named by their index in the cluster.

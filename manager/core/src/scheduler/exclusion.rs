@@ -9,9 +9,9 @@ use shoal_proto::object::{Node, NodeState, Task};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
 
+use super::bound_node;
 use super::explain::{Count, Obstacle, bytes, cores, obstacle, sentence};
 use super::node::{Cluster, Needs};
-use super::{bound_node, needs_of};
 use crate::store::Store;
 
 /// The nodes that fail the same filter first.
@@ -29,7 +29,7 @@ pub(crate) fn exclusions(store: &Store, tasks: &[Arc<Task>], now: Timestamp) -> 
     let Some(first) = tasks.first() else {
         return Vec::new();
     };
-    let needs = needs_of(store, first);
+    let needs = Needs::of(first);
     let mut cluster = Cluster::observe(store);
     cluster.enter_group(store, first.service_id, first.spec_version, now);
 
@@ -85,7 +85,6 @@ const fn filter_name(obstacle: &Obstacle) -> &'static str {
         Obstacle::Generic(_) => "resource",
         Obstacle::Constraint(_) => "constraint",
         Obstacle::Platform(_) => "platform",
-        Obstacle::Release => "release",
         Obstacle::Plugin(_) => "plugin",
         Obstacle::Image => "image",
         Obstacle::Port(_) => "port",

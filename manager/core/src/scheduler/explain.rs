@@ -14,7 +14,6 @@ pub(super) enum Obstacle {
     Generic(String),
     Constraint(String),
     Platform(String),
-    Release,
     Plugin(String),
     Image,
     Port(String),
@@ -120,9 +119,6 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
         }
     }
 
-    if !needs.release.is_on(&candidate.node) {
-        return Some((Obstacle::Release, 0));
-    }
     if let Some(plugin) = candidate.missing_plugin(needs) {
         return Some((Obstacle::Plugin(plugin.clone()), 0));
     }
@@ -192,10 +188,6 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
             )
         }
         Obstacle::Plugin(plugin) => format!("{nodes} {have} no volume plugin {plugin}"),
-        Obstacle::Release => {
-            let part = needs.release.part;
-            format!("{nodes} {have} a release that is too old for the {part} of the service")
-        }
         Obstacle::Image => {
             let lack = if many { "lack" } else { "lacks" };
             format!("{nodes} {lack} image {}", needs.image)

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Standing, Task, Volume};
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
 use shoal_proto::volume::{Origin, Storage};
 
+use super::assign;
 use super::node::{Cluster, Needs};
 use super::tree::Tree;
-use super::{assign, needs_of};
 use crate::store::Store;
 use crate::store::constraint::parse_all;
 use crate::store::draft::Draft;
@@ -26,7 +25,7 @@ pub(super) struct Gathering {
 
 impl Gathering {
     pub(super) fn of(store: &Store, task: &Task) -> Option<Self> {
-        if !store.allows(Feature::Volumes) || store.affinity_of_task(task) == VolumeAffinity::None {
+        if store.affinity_of_task(task) == VolumeAffinity::None {
             return None;
         }
         let spec = &store.service(task.service_id)?.spec;
@@ -44,7 +43,7 @@ impl Gathering {
             .flat_map(|one| one.placement.constraints.clone());
         let common = Needs {
             constraints: parse_all(&Vec::from_iter(constraints)).ok(),
-            ..needs_of(store, task)
+            ..Needs::of(task)
         };
         Some(Self {
             nodes: nodes_of_sharers(store, &sharers),

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Task, Volume};
@@ -18,7 +17,7 @@ use shoal_proto::time::Timestamp;
 
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
-use super::{assign, explain, explain_to, needs_of, node_of_predecessor, wake_for_image};
+use super::{assign, explain, explain_to, node_of_predecessor, wake_for_image};
 use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::draft::Draft;
@@ -42,15 +41,6 @@ struct Destination {
 impl Destination {
     fn of(store: &Store, task: &Task) -> Option<Self> {
         task.spec.container.named_volumes().next()?;
-        if let Some((home, affinity)) = store.home_of(task) {
-            return Some(Self {
-                node: home.node,
-                data: format!("its data on {}", home.node_name),
-                affinity,
-                obstacle: Reason::of_node(store, home.node, task),
-                cure: format!("mend that, or give up the data with {VOLUME_AFFINITY}=none"),
-            });
-        }
 
         let ties = store.ties(task);
         let wait = wait_for(store, task, &ties);
@@ -117,7 +107,7 @@ pub(super) fn claims(
             home.obstacle = obstacle;
             unconstrained = Some(Needs {
                 constraints: Some(Vec::new()),
-                ..needs_of(&draft.store, task)
+                ..Needs::of(task)
             });
         }
         None => {}

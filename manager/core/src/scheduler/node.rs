@@ -10,7 +10,6 @@ use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::old::Release;
 use crate::network::routes::{WEB_PORTS, serves};
 use crate::slot::crashes::crash_streak;
 use crate::store::constraint::{self, Constraint};
@@ -36,7 +35,6 @@ pub(super) struct Needs {
     pub(super) max_replicas: u64,
     /// Name of the image, with the beginning of its digest.
     pub(super) image: String,
-    pub(super) release: Release,
     pub(super) volume_plugins: Vec<String>,
 }
 
@@ -54,7 +52,6 @@ impl Needs {
             host_ports: crate::store::host_ports(&task.ports).collect(),
             max_replicas: placement.max_replicas,
             image: with_short_digest(&task.spec.container.image).to_owned(),
-            release: Release::default(),
             volume_plugins: container.volume_plugins().map(str::to_owned).collect(),
         }
     }
@@ -149,7 +146,6 @@ impl Candidate {
             && !self.has_disk_pressure
             && !self.node.is_unwritable()
             && !self.lacks_image
-            && needs.release.is_on(&self.node)
             && self.missing_plugin(needs).is_none()
             && needs
                 .constraints

@@ -14,7 +14,6 @@ use shoal_proto::object::{Network, NodeState, Task};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
-use crate::network::old::check_support;
 use crate::scheduler::{Arrival, Targets};
 use crate::slot::enforcer::orphan_status;
 use crate::slot::returning;
@@ -32,25 +31,13 @@ const REASON: &str = "the node of the task is down, and a full network needed it
 /// Orphans lost tasks on a full network. Returns whether there were any. The next pass can allocate their addresses.
 pub(crate) fn reclaim(draft: &mut Draft<'_>, id: NetworkId) -> bool {
     let store = draft.store.clone();
-    let mut supported = BTreeMap::new();
-    let mut can_drop = |task: &Task| {
-        let mut networks = task
-            .networks
-            .iter()
-            .filter_map(|one| store.network(one.network));
-        networks.all(|one| {
-            *supported
-                .entry(one.id)
-                .or_insert_with(|| check_support(&store, one).is_ok())
-        })
-    };
     let is_lost = |task: &Task| {
         let node = store.node_of(task).filter(|_| !task.is_runnable());
         node.is_some_and(|node| node.status.state == NodeState::Down)
     };
     let (on_standby, mut lost): (Vec<_>, Vec<_>) = store
         .tasks_on_network(id)
-        .filter(|task| is_lost(task) && !holds_data(&store, task) && can_drop(task))
+        .filter(|task| is_lost(task) && !holds_data(&store, task))
         .partition(|task| task.is_on_standby);
 
     // A task on standby may still be resumed, so it goes last.

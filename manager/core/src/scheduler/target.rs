@@ -8,7 +8,6 @@ use shoal_proto::object::Task;
 use shoal_proto::time::Timestamp;
 
 use super::explain::explain_node;
-use super::needs_of;
 use super::node::{Cluster, Needs};
 use super::tree::Tree;
 use crate::store::Store;
@@ -113,7 +112,7 @@ impl<'a> Targets<'a> {
 
     /// Returns the needs of an arrival together with the `sum` of the earlier ones, of which `siblings` are of its service.
     fn needs(&self, arrival: &Arrival, sum: &mut Needs, siblings: u64) -> Needs {
-        let mut own = needs_of(self.store, &arrival.task);
+        let mut own = Needs::of(&arrival.task);
         if arrival.is_idle {
             own.host_ports.clear();
             own.max_replicas = 0;

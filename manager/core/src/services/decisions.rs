@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::requests::NodeCounts;
 use shoal_proto::time::Timestamp;
 
@@ -89,7 +88,7 @@ impl Observer {
                 self.trials.insert(id, trial);
             }
 
-            if is_watched(service) && store.allows(Feature::SiteFailures) {
+            if is_watched(service) {
                 questions.watches_sites = true;
                 let watch = former
                     .watches

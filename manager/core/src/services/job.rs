@@ -34,7 +34,6 @@ pub(crate) use self::spec::validate;
 use crate::slot::{Eligible, tasks_in};
 use crate::store::Store;
 use crate::store::draft::Draft;
-use crate::store::newer::Restrict;
 use crate::store::plan::{Due, SlotKey};
 
 /// Returns the service if this planner is in charge of it. A removed job ends like any other service.
@@ -98,8 +97,6 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, stored: &Service) {
         draft.wake(Due::Service(service.id), deadline);
     }
 
-    // A fact that the level cannot store would be planned again in each pass.
-    service.job.restrict(draft.store.level());
     // One change stores both a time that has come and its run, so no change of the leader can separate them.
     if service.job != stored.job {
         draft.put_service(service.clone());

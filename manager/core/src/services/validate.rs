@@ -6,7 +6,6 @@ mod container;
 mod host;
 mod network;
 mod node_local;
-mod old;
 mod requests;
 mod routes;
 mod service;

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{NodeState, Task, UpdateState};
 use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -37,7 +36,7 @@ const RETURN: Duration = Duration::from_secs(30);
 /// Puts the tasks of a lost node on standby, and resumes those of a returned node. This has to precede the planners
 /// that stop tasks.
 pub(crate) fn review(draft: &mut Draft<'_>, id: NodeId) {
-    if !draft.store.allows(Feature::ReturningNodes) || Flaw::StopsOnReturn.is_planted() {
+    if Flaw::StopsOnReturn.is_planted() {
         return;
     }
 

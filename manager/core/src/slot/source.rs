@@ -2,13 +2,12 @@
 //!
 //! ## Design notes
 //! Only an update brings an unproven spec to a slot. Until it completes, other new tasks get the service's proven
-//! spec. Without one, as below level 4, they copy an old task during a pause. The current spec is the last resort.
+//! spec. Without one, they copy an old task during a pause. The current spec is the last resort.
 //!
 //! A slot with local volumes keeps the version that it has run, because an older program may damage newer data.
 
 use std::sync::Arc;
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::{PortConfig, TaskSpec};
 use shoal_proto::time::Timestamp;
@@ -76,10 +75,7 @@ impl Source {
 
     /// Returns the source of the spec that `task` has, if another task could still start with it.
     pub(crate) fn like(store: &Store, freshness: &mut Freshness, task: &Task) -> Self {
-        if store.allows(Feature::Rollouts)
-            && freshness.is_dirty(store, task)
-            && is_usable(store, &task.spec, &task.ports)
-        {
+        if freshness.is_dirty(store, task) && is_usable(store, &task.spec, &task.ports) {
             return Self::Task(task.id);
         }
         Self::Current

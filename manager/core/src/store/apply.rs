@@ -2,15 +2,14 @@
 //! all, and no data can cause a panic.
 //!
 //! ## Design notes
-//! Managers of release 485eb5d apply the same entries, and have to accept the same ones. They do not
-//! know the fields in [`first_release`]. So a patch that changes nothing but these fields leaves the
-//! version of the object as it is.
+//! The entries of earlier levels have to give the store that they gave their writers, so some rules hold only
+//! [`since`] a level. A patch that changes nothing but the fields in [`first_release`] leaves the version of the
+//! object as it is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
 use shoal_proto::spec::{Labels, LogDriver, ServiceSpec, TaskSpec};
 use shoal_proto::stack::Stack;
@@ -20,8 +19,7 @@ use shoal_proto::time::Timestamp;
 
 use super::Store;
 use super::log::Event;
-use super::newer::Restrict;
-use super::old::first_release;
+use super::migrate::{first_release, since};
 use super::stacks::payloads;
 use crate::store::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
@@ -215,18 +213,6 @@ impl Store {
         self.record(before, Some(after));
     }
 
-    /// Derives the state that a risen level adds.
-    fn migrate(&mut self, now: Timestamp, former_level: u32) {
-        let level = self.level();
-        let is_new = |feature: Feature| feature.is_in(level) && !feature.is_in(former_level);
-        if is_new(Feature::VolumeAffinity) {
-            self.find_homes();
-        }
-        if is_new(Feature::Volumes) {
-            self.migrate_homes(now);
-        }
-    }
-
     /// Refuses an attachment whose node or network was removed, because nothing would ever delete
     /// it.
     fn check_attachment(&self, attachment: &Attachment) -> Result<(), ApplyError> {
@@ -252,9 +238,16 @@ impl Store {
 
     fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<(), ApplyError> {
         let before = self.node(after.id).map(Arc::as_ref);
-        if self.allows(Feature::Rollouts) {
+        if self.level() >= since::DRAINS {
             self.track_availability(now, before, &mut after);
-            after.drain.restrict(self.level());
+            if let Some(drain) = after
+                .drain
+                .as_mut()
+                .filter(|_| self.level() < since::VOLUMES)
+            {
+                drain.is_deadline_set = false;
+                drain.keeps_volumes = false;
+            }
         }
         after.tunnel = self.index.tunnel_ends.end_of(before, &after);
         self.put_indexed(now, after.into())
@@ -267,7 +260,9 @@ impl Store {
             self.get(*key).is_none() && !before.is_some_and(is_kept)
         };
         match payloads(&after.spec).find(is_lost) {
-            Some(key) if self.allows(Feature::GuardedPayloads) => Err(ApplyError::Missing { key }),
+            Some(key) if self.level() >= since::GUARDED_PAYLOADS => {
+                Err(ApplyError::Missing { key })
+            }
             _ => Ok(()),
         }
     }
@@ -316,7 +311,7 @@ impl Store {
             self.set_stop_delay(before, &mut after);
         }
         self.learn_listening(&after);
-        if self.allows(Feature::Volumes) {
+        if self.level() >= since::VOLUMES {
             self.track_volumes(now, before.as_deref(), &mut after);
         } else {
             self.track_home(before.as_deref(), &mut after);
@@ -594,7 +589,7 @@ impl Store {
             }
             ObjectKey::Service(id) => Some(ObjectKey::Task(self.tasks_of_service(id).next()?.id)),
             ObjectKey::Network(id) => self.user_of_network(id),
-            _ if !self.allows(Feature::GuardedPayloads) => None,
+            _ if self.level() < since::GUARDED_PAYLOADS => None,
             ObjectKey::Secret(id) => Some(ObjectKey::Service(
                 self.services_using_secret(id).next()?.id,
             )),

@@ -1,6 +1,5 @@
 //! Records when a node begins to take tasks, since when it is steady, and when its drain begins.
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::rollout::{Drain, Steady};
 use shoal_proto::spec::Availability;
@@ -16,9 +15,8 @@ impl Store {
     /// Returns whether a task moves by default if all replicas of its service share a node. An upgrade starts no
     /// moves, so this holds only in clusters that were founded with the rule.
     pub(crate) fn separates_replicas(&self) -> bool {
-        let cluster = self.cluster();
-        self.allows(Feature::Alone)
-            && cluster.is_some_and(|cluster| Feature::Alone.is_in(cluster.first_level))
+        self.cluster()
+            .is_some_and(|cluster| cluster.first_level >= 5)
     }
 
     fn steady(&self, now: Timestamp, before: Option<&Node>, after: &Node) -> Option<Steady> {

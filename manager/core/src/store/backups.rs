@@ -1,13 +1,11 @@
 //! The targets of backups, and the records of their runs.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::backup::check::{Damage, Inspection};
 use shoal_proto::backup::{Chore, Protection, Retention, Runs, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ProtectionId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
 
 use super::Store;
@@ -34,20 +32,8 @@ impl Store {
 
     /// Returns the retention that an admin has set for the service of this name; `None` if that of the target applies.
     pub fn retention_floor(&self, service: &str) -> Option<Retention> {
-        if !self.allows(Feature::RetentionFloors) {
-            return self.service_by_name(service)?.spec.backup.keep;
-        }
         let floors = &self.cluster()?.retention_floors;
         floors.get(&service.to_ascii_lowercase()).copied()
-    }
-
-    /// Returns the floors at the rise of the level. Lower levels do not store who has set a retention, so each counts
-    /// as an admin's.
-    pub(super) fn initial_retention_floors(&self) -> BTreeMap<String, Retention> {
-        let specs = self.services().map(|service| &service.spec);
-        specs
-            .filter_map(|spec| Some((spec.name.to_ascii_lowercase(), spec.backup.keep?)))
-            .collect()
     }
 
     /// Returns the nodes whose folders get the backups of a volume.

@@ -118,11 +118,6 @@ fn zone(chosen: Option<Setting<'_>>) -> Result<TimeZone, Failure> {
     TimeZone::tzif(name, rules).map_err(|error| Failure::internal(&error))
 }
 
-/// Returns whether an expression is valid, but has a form that release 0.3 cannot parse.
-pub(crate) fn is_newer(text: &str) -> bool {
-    parse((text, "")).is_ok() && parser(false).parse(text).is_err()
-}
-
 fn parse((text, setting): Setting<'_>) -> Result<Expression, Failure> {
     if text.len() > LONGEST {
         return Err(Failure::invalid(format!(
@@ -140,7 +135,7 @@ fn parse((text, setting): Setting<'_>) -> Result<Expression, Failure> {
             expected("a period of whole seconds, such as \"@every 1h\"".to_owned())
         });
     }
-    match parser(true).parse(&with_short_days(text)) {
+    match parser().parse(&with_short_days(text)) {
         Ok(cron) => Ok(Expression::Cron(Box::new(cron))),
         Err(error) => Err(expected(format!(
             "a cron expression such as \"0 3 * * *\" ({error})"
@@ -154,11 +149,11 @@ fn every(period: &str) -> Option<Expression> {
     (period.subsec_nanos() == 0).then_some(Expression::Every { seconds })
 }
 
-/// With `has_open_steps`, a step needs no end of its range, as in `0/15`.
-fn parser(has_open_steps: bool) -> CronParser {
+/// A step needs no end of its range, as in `0/15`.
+fn parser() -> CronParser {
     // By the default rule, `30 2,14 * * *` would fire twice in the night in which summer time ends.
     CronParser::builder()
-        .sloppy_ranges(has_open_steps)
+        .sloppy_ranges(true)
         .seconds(Seconds::Optional)
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
@@ -238,16 +233,12 @@ mod tests {
             ("0 3 * * Saturday-Mon", ["04T02:00", "05T02:00", "06T02:00"]),
         ] {
             assert_eq!(times(cron, "2025-01-01T00:00:00Z"), expected, "{cron}");
-            assert!(is_newer(cron), "{cron}");
         }
 
         assert_eq!(
             times("0 3 * * sat-sun", "2025-01-01T00:00:00Z"),
             ["04T02:00", "05T02:00", "11T02:00"]
         );
-        for cron in ["0 3 * * sat-sun", "*/15 * * * MON-FRI", "@daily", "never"] {
-            assert!(!is_newer(cron), "{cron}");
-        }
     }
 
     #[test]

@@ -160,7 +160,7 @@ pub struct NewTask {
     pub named_resources: Option<Arc<NamedResources>>,
 }
 
-/// A change of [`Task::is_on_standby`]. It needs `Feature::ReturningNodes`.
+/// A change of [`Task::is_on_standby`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standby {
     Begin,

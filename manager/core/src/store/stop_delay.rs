@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::{NodeState, Task};
 use shoal_proto::task_state::TaskState;
+
+use super::migrate::since;
 
 use super::{Store, shares_volume};
 
 impl Store {
-    /// A task that got no requests needs no delay, and an older node would not keep it.
+    /// A task that got no requests needs no delay, and none is stored for a node below level 4.
     pub(super) fn set_stop_delay(&self, before: &Task, after: &mut Task) {
         // A start-first update may already have started another task on the same volumes.
         let is_second_writer = |other: &Arc<Task>| {
@@ -25,7 +26,10 @@ impl Store {
             && let Some(service) = self.service(after.service_id)
             && service.spec.stop_delay_ms.is_some()
             && let Some(node) = after.node_id.and_then(|id| self.node(id))
-            && node.supports(Feature::StopDelay)
+            && node
+                .description
+                .as_ref()
+                .is_some_and(|known| known.level >= since::STOP_DELAYS)
             && node.status.state == NodeState::Ready
             && !self
                 .tasks_of_service_on(service.id, node.id)

@@ -11,7 +11,6 @@ mod users;
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{OtherCopy, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
@@ -22,6 +21,7 @@ pub(crate) use self::index::nodes_of;
 pub use self::ties::Ties;
 pub(crate) use self::ties::attracts;
 use super::Store;
+use super::migrate::since;
 use crate::store::change::{ApplyError, ObjectKey};
 
 /// Returns the volume with another copy as its current one.
@@ -72,10 +72,8 @@ impl Store {
 
     /// Returns whether a node reports its volumes, and gets their records.
     pub fn knows_volumes_of(&self, node: NodeId) -> bool {
-        self.allows(Feature::Volumes)
-            && self
-                .node(node)
-                .is_some_and(|node| node.supports(Feature::Volumes))
+        self.node(node)
+            .is_some_and(|node| node.description.is_some())
     }
 
     /// Returns whether the current copy of a volume is known to be whole, and its node answers.
@@ -137,7 +135,11 @@ impl Store {
         if self.node(volume.node).is_none() {
             return !self.is_awaited(volume) && volume.former_standbys.is_empty();
         }
-        volume.users.is_empty() && (volume.is_of_plugin || !self.knows_volumes_of(volume.node))
+        let known = self
+            .node(volume.node)
+            .and_then(|node| node.description.as_ref());
+        let is_reported = known.is_some_and(|known| known.level >= since::VOLUMES);
+        volume.users.is_empty() && (volume.is_of_plugin || !is_reported)
     }
 
     /// Returns whether the cluster has to remember a volume that is gone, because a slot would start empty otherwise.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use shoal_proto::backup::Cover;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Origin;
@@ -163,10 +162,7 @@ pub(crate) fn forget(store: &Store, id: VolumeId) -> Result<Vec<Change>, Failure
     let mut changes = Vec::from_iter(tied.map(|task| stop(task)));
     // The entry stays as long as a node has data, whose next report would otherwise bring the volume back.
     let mut points = volume.spare_copies().flat_map(|one| &one.points);
-    if node.is_none()
-        && store.allows(Feature::SoundBackups)
-        && points.any(|at| recovery::precedes(store, *at))
-    {
+    if node.is_none() && points.any(|at| recovery::precedes(store, *at)) {
         next.former_standbys.append(&mut next.standbys);
     } else if node.is_none() || volume.is_missing {
         let mut copies = volume.copies.iter();

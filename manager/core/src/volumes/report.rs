@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, StandbyCopy, Standing, Volume};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Origin, Outcome, VolumeReport};
@@ -183,7 +182,7 @@ impl<'a> Disk<'a> {
         let is_unknown = store.volume(mark.id).is_none()
             && store.node(node).is_none()
             && store.volumes_involving(self.node).count() < MAX_VOLUMES;
-        let may_add = store.allows(Feature::SoundBackups) && recovery::precedes(store, at);
+        let may_add = recovery::precedes(store, at);
         (may_add && is_unknown && is_valid(copy)).then(|| Volume {
             id: mark.id,
             name: copy.name.clone(),
@@ -392,10 +391,7 @@ impl<'a> Disk<'a> {
 
         let formers = &mut volume.former_standbys;
         formers.retain(|one| one.node != node);
-        if !points.is_empty()
-            && formers.len() < MAX_COPIES
-            && self.store.allows(Feature::SoundBackups)
-        {
+        if !points.is_empty() && formers.len() < MAX_COPIES {
             formers.push(StandbyCopy { node, points });
             formers.sort_by_key(|one| one.node);
         }

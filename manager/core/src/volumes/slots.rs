@@ -15,8 +15,7 @@ pub(crate) fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
         return Vec::new();
     }
 
-    let homes = store.homes_of_service(service.id);
-    let mut slots = Vec::from_iter(homes.map(|(slot, home)| (home.vacated.map(Reverse), slot)));
+    let mut slots = Vec::new();
     let name = service.spec.name.as_str();
     let mounts = &service.spec.task.container.mounts;
     // A removed service of the same name may have had other volumes.
@@ -47,7 +46,7 @@ pub(crate) fn eldest_slot(
     slots: impl Iterator<Item = u64>,
 ) -> Option<u64> {
     let spec = &service.spec;
-    let default = store.default_volume_affinity()?;
+    let default = store.default_volume_affinity();
     if !spec.follows_volumes() || spec.volume_affinity.unwrap_or(default) != VolumeAffinity::Follow
     {
         return None;

@@ -55,7 +55,6 @@ impl Case {
             id: 1,
             outbound: mpsc::channel(1).0,
             closing: watch::Sender::new(None),
-            form: crate::dispatcher::Form::Compact,
             description: Arc::default(),
             addr: [127, 0, 0, 1].into(),
             confirmed_level,
@@ -112,12 +111,6 @@ fn no_setting_takes_a_node_down_before_two_and_a_half_periods() {
     assert_eq!(hasty.absent().times(), [Some(2_500); 2]);
     let slow = Case::new().with(|case| case.limits.period = SECOND * 10);
     assert_eq!(slow.absent().times(), [Some(25_000); 2]);
-}
-
-#[test]
-fn a_cluster_with_older_managers_has_the_same_grace_period() {
-    let case = Case::new().with(|case| case.limits.has_suspects = false);
-    assert_eq!(case.absent().times(), [None, Some(13_000)]);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use shoal_manager_core::store::Store;
 use shoal_proto::backup::check::{Extent, Finding, PARTS};
 use shoal_proto::backup::order::{Order, Outcome};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 
 use super::{Ended, Nodes, Reporter, repository, snapshot, snapshots, target_in};
 
@@ -36,13 +35,9 @@ pub async fn check(
     let target = target_in(store, name)?;
     let runner = nodes.runner(target, None);
     let id = nodes.open(name, target, runner, reporter).await?;
-    let reads_parts = store
-        .node(runner)
-        .is_some_and(|node| node.supports(Feature::SoundBackups));
-    let (extent, part) = match extent {
-        Extent::Part(number) if reads_parts => (extent, Some((number, PARTS))),
-        Extent::Part(_) => (Extent::Structure, None),
-        Extent::Structure | Extent::All => (extent, None),
+    let part = match extent {
+        Extent::Part(number) => Some((number, PARTS)),
+        Extent::Structure | Extent::All => None,
     };
 
     let order = Order::Check {
@@ -94,15 +89,6 @@ pub async fn repair(
 ) -> Result<(), Failure> {
     let target = target_in(store, name)?;
     let runner = nodes.runner(target, None);
-    if store
-        .node(runner)
-        .is_some_and(|node| !node.supports(Feature::SoundBackups))
-    {
-        let node = store.node_name(runner);
-        return Err(Failure::conflict(format!(
-            "a repair needs release 0.5 on {node}"
-        )));
-    }
 
     let id = nodes.open(name, target, runner, reporter).await?;
     if !is_dry_run {

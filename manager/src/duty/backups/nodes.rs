@@ -13,7 +13,6 @@ use shoal_proto::backup::{BackupRequest, Target};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::volume::NeededImage;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -110,9 +109,6 @@ impl Nodes {
             Some(known) if !known.status.is_responsive() => {
                 return Err(Failure::unavailable("the node is down"));
             }
-            Some(_) if !store.knows_volumes_of(node) => {
-                return Err(Failure::conflict("the node needs release 0.4"));
-            }
             Some(_) => {}
         }
 
@@ -125,9 +121,9 @@ impl Nodes {
         write(&self.manager, ControlRequest::Backups(request)).await
     }
 
-    /// Stores a fact about a repository, if the cluster has the level and the node has named the repository.
+    /// Stores a fact about a repository, if the node has named the repository.
     pub(super) async fn note(&self, repository_id: &str, finding: Finding) -> Result<(), Failure> {
-        if repository_id.is_empty() || !self.manager.local().allows(Feature::SoundBackups) {
+        if repository_id.is_empty() {
             return Ok(());
         }
 
@@ -222,7 +218,7 @@ impl Nodes {
     }
 }
 
-/// Returns the answer to `Order::Open`; empty for a node of release 0.4, which names no id.
+/// Returns the answer to `Order::Open`; empty if it is no id.
 pub fn repository_id(opened: Outcome) -> String {
     let is_id = opened.id.len() == 64 && opened.id.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_id { opened.id } else { String::new() }

@@ -6,7 +6,6 @@ use shoal_manager_core::store::Store;
 use shoal_proto::backup::Target;
 use shoal_proto::backup::order::{Item, Order, Saved};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
@@ -26,11 +25,8 @@ pub(super) fn tags(
     let mut tags = vec![
         format!("cluster={cluster}"),
         format!("part={}", subject.part),
+        format!("version={}", store.version()),
     ];
-    // Below this level, a later backup could come from a leader that writes no version.
-    if store.allows(Feature::SoundBackups) {
-        tags.push(format!("version={}", store.version()));
-    }
     tags.extend((!is_complete).then(|| "lacks=images".to_owned()));
     if let Some(service) = &subject.service {
         tags.push(format!("service={}", service.spec.name));

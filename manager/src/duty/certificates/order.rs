@@ -7,7 +7,6 @@ use shoal_manager_core::network::certificates::{account, awaits_check};
 use shoal_manager_core::store::Store;
 use shoal_proto::certificate::{Account, AcmeSpec, Certificate, Issued, RouteKeys, Setback};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::time::Timestamp;
 
 use crate::duty::{Rebuff, Work};
@@ -139,10 +138,7 @@ impl Work {
     }
 
     fn cause(&self, rebuff: &Rebuff) -> Cause {
-        // A lower level cannot store the number of passing errors, so the short waits would never grow.
-        if !self.store.allows(Feature::Edge) {
-            Cause::Lasting
-        } else if !rebuff.ends_order {
+        if !rebuff.ends_order {
             Cause::Passing
         } else if rebuff.is_of_validation || rebuff.ends_account {
             Cause::Lasting

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{NodeState, Task};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
@@ -54,8 +53,7 @@ fn is_victim(store: &Store, task: &Task) -> bool {
     let ties = store.ties(task);
     let is_moving = ties.volumes.iter().any(|volume| volume.moving.is_some());
 
-    store.allows(Feature::PreparedUpdates)
-        && is_misfit(&service.spec.task)
+    is_misfit(&service.spec.task)
         && !service.pending_delete
         && node.status.state == NodeState::Ready
         && node.spec.availability != Availability::Drain
@@ -63,18 +61,13 @@ fn is_victim(store: &Store, task: &Task) -> bool {
         && !store.tasks_of_service(service.id).any(takes_over)
 }
 
-/// Returns whether the plan that stopped `task` may have seen another level, or it or its node in another state.
+/// Returns whether the plan that stopped `task` may have seen it or its node in another state.
 fn has_changed(store: &Store, task: &Task) -> bool {
     let is_change = |event: &Event| match &event.before {
         Some(Object::Node(old)) => {
             Some(old.id) == task.node_id
                 && (old.status.state != NodeState::Ready
                     || old.spec.availability == Availability::Drain)
-        }
-        Some(Object::Cluster(old)) => !Feature::BlockedUpdates.is_in(old.level),
-        // At a lower level, an update spares only the tasks that already run.
-        Some(Object::Task(old)) if old.id == task.id => {
-            !store.allows(Feature::BlockedUpdates) && old.status.state < TaskState::Running
         }
         Some(Object::Service(old)) if old.id == task.service_id => {
             // The update itself is no excuse, but a plan for the spec before may arrive after it.

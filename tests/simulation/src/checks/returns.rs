@@ -7,7 +7,6 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::TaskId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState};
 use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -18,7 +17,7 @@ use crate::checks::Violation;
 /// Follows the changes of one history.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    /// Version of the last check; `None` until the level lets nodes keep their tasks.
+    /// Version of the last check.
     seen: Option<u64>,
     /// The running tasks that became unwanted while their node was down, and have no other reason to stop.
     entitled: BTreeSet<TaskId>,
@@ -26,7 +25,7 @@ pub(super) struct Returns {
 
 impl Returns {
     pub(super) fn check(&mut self, store: &Store) -> Result<(), Violation> {
-        if !store.allows(Feature::ReturningNodes) || self.seen >= Some(store.version()) {
+        if self.seen >= Some(store.version()) {
             return Ok(());
         }
         store
@@ -134,7 +133,6 @@ fn is_entitled(store: &Store, task: &Task, since: u64) -> bool {
     let is_reason = |object: &Object| match object {
         Object::Task(other) => takes_slot(other, task),
         Object::Node(node) => Some(node.id) == task.node_id && is_drained(node),
-        Object::Cluster(cluster) => !Feature::ReturningNodes.is_in(cluster.level),
         _ => false,
     };
     let had_reason = store

@@ -6,7 +6,6 @@ use std::time::Duration;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Standing, Task, Volume};
 use shoal_proto::spec::{Availability, Mount, ServiceSpec, VolumeAffinity};
 use shoal_proto::task_state::TaskState;
@@ -20,7 +19,7 @@ pub(super) const PLAN_AGE: u64 = 20;
 /// Follows the changes of one history, without the store's own record of homes.
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
-    /// Version of the last check; `None` until the level has volume affinity.
+    /// Version of the last check.
     seen: Option<u64>,
     /// The node on which each slot has started last.
     data: BTreeMap<(ServiceId, u64), NodeId>,
@@ -53,7 +52,7 @@ impl Volumes {
     }
 
     pub(super) fn check(&mut self, store: &Store) -> Result<(), Violation> {
-        if !store.allows(Feature::VolumeAffinity) || self.seen >= Some(store.version()) {
+        if self.seen >= Some(store.version()) {
             return Ok(());
         }
         let seen = self.seen.replace(store.version());
@@ -92,14 +91,11 @@ impl Volumes {
         Ok(())
     }
 
-    /// When a single replica or a job leaves a volume, the slots of all jobs on that volume follow. Below level 4, the
-    /// slots of one job have spread over several volumes, and each keeps its own.
+    /// When a single replica or a job leaves a volume, the slots of all jobs on that volume follow.
     fn start(&mut self, store: &Store, task: &Task, node: NodeId) {
         let former = self.data.insert((task.service_id, task.slot), node);
         let spec_of = |id| store.service(id).map(|service| &service.spec);
-        if !store.allows(Feature::Volumes)
-            || !spec_of(task.service_id).is_some_and(ServiceSpec::is_single)
-        {
+        if !spec_of(task.service_id).is_some_and(ServiceSpec::is_single) {
             return;
         }
 

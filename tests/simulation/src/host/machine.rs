@@ -13,7 +13,6 @@ use shoal_manager::ManagerOptions;
 use shoal_node::address::Interfaces;
 use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Task;
 
 use crate::containers::Engine;
@@ -78,9 +77,7 @@ impl Machine for SimulatedMachine {
             sources: Arc::clone(&self.sources),
         };
         let mut engine = self.engine.clone();
-        engine.volumes = Feature::Volumes
-            .is_in(self.level)
-            .then(|| Arc::new(volumes));
+        engine.volumes = Some(Arc::new(volumes));
         let engine = Arc::new(engine);
         engine.set_address(start.data_path_addr);
         let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));

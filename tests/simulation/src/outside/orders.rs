@@ -10,7 +10,6 @@ use shoal_proto::backup::order::{
 };
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use tokio::time::sleep;
 
 use super::{SimulatedOutside, reach};
@@ -84,20 +83,11 @@ impl Job {
         }
     }
 
-    /// Returns whether the node has a release that names repositories and the sizes of volumes.
-    fn tells_details(&self) -> bool {
-        let level = self.host.level();
-        level.is_some_and(|level| Feature::SoundBackups.is_in(level))
-    }
-
     async fn perform(&mut self, order: Order) -> Result<Outcome, Failure> {
         self.step().await?;
         let mut outcome = Outcome::default();
         match order {
-            Order::Open(_) if self.tells_details() => {
-                outcome.id = self.outside.world.outside().repository.id()
-            }
-            Order::Open(_) => {}
+            Order::Open(_) => outcome.id = self.outside.world.outside().repository.id(),
             Order::Point {
                 source,
                 items,
@@ -174,9 +164,7 @@ impl Job {
         }
 
         outcome.bytes = writes.iter().sum();
-        if self.tells_details() {
-            outcome.sizes.clone_from(&writes);
-        }
+        outcome.sizes.clone_from(&writes);
         self.outside.world.outside().offers.insert(ticket, writes);
         self.ticket = Some(ticket);
         Ok(outcome)

@@ -67,9 +67,11 @@ fn boots(store: &Store, host: &Host, task: &Task) -> bool {
         return false;
     };
     let container = &task.spec.container;
-    let affinity = spec.volume_affinity.or(store.default_volume_affinity());
+    let affinity = spec
+        .volume_affinity
+        .unwrap_or(store.default_volume_affinity());
     let is_single = spec.mode == ServiceMode::Replicated { replicas: 1 };
-    let is_loose = is_single && affinity < Some(VolumeAffinity::Follow);
+    let is_loose = is_single && affinity < VolumeAffinity::Follow;
 
     store
         .cluster()

@@ -30,7 +30,7 @@ impl Run {
         join_all(changes).await;
     }
 
-    /// Asks once. The cluster may refuse during an upgrade, or be unable to answer.
+    /// Asks once. The cluster may be unable to answer.
     async fn change_unlock_key(&self, at: Duration, is_on: bool) {
         sleep(at).await;
         let Some(leader) = self.world.leader() else {

@@ -28,7 +28,6 @@ impl Run {
         self.world.random("duties").random_bool(0.5)
     }
 
-    /// Fails in a cluster that is still at an older level.
     pub(super) async fn assign_duties(&self) -> Result<(), String> {
         let targets = [Target::OpenRequests(5), Target::MilliCpus(500)];
         let target = pick(&mut self.world.random("autoscaling"), &targets);

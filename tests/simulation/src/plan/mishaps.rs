@@ -117,13 +117,12 @@ impl Run {
                 self.world.outside().repository.replace();
                 self.check_target(Extent::Structure).await
             }
-            // A target from level 4 has its data read only on command.
-            Mishap::OldDamage if target.checks == Checks::Data => {
+            Mishap::OldDamage => {
                 let last = store.inspection(target).map_or(0, |known| known.last_part);
                 self.world.outside().repository.damaged_part = Some(last % PARTS + 1);
                 self.await_weekly_check(&store).await
             }
-            Mishap::Damage | Mishap::OldDamage => {
+            Mishap::Damage => {
                 self.world.outside().repository.damaged_part = Some(random.random_range(1..=PARTS));
                 self.check_target(Extent::All).await?;
                 // A check that passes without reading the pack must not end the trouble.

@@ -5,7 +5,7 @@ use shoal_manager_core::store::Store;
 use shoal_node::control::{InitRequest, JoinRequest, NodeControl};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::level::{FIRST_LEVEL, LEVEL};
+use shoal_proto::level::{LEVEL, OLDEST_LEVEL};
 use shoal_proto::spec::{NodeRole, NodeSpec};
 
 use super::Fault;
@@ -63,9 +63,7 @@ impl Run {
     pub(super) async fn build(&self) -> Result<(), String> {
         self.world.network().set_link(self.plan.conditions.link);
         let level = if self.plan.has(Fault::Upgrade) {
-            self.world
-                .random("old release")
-                .random_range(FIRST_LEVEL..LEVEL)
+            OLDEST_LEVEL
         } else {
             LEVEL
         };
@@ -74,10 +72,8 @@ impl Run {
         request.spec.raft.snapshot_interval = self.plan.conditions.snapshot_interval;
         request.spec.raft.log_entries_for_slow_followers = 5;
 
-        // Networks of five addresses have to grow, which lower levels cannot do.
-        if shoal_proto::level::Feature::Growth.is_in(level) {
-            request.pools.subnet_size = 29;
-        }
+        // Networks of five addresses have to grow.
+        request.pools.subnet_size = 29;
 
         let first = self.add_host(level);
         first

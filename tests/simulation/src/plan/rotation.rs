@@ -37,7 +37,7 @@ impl Run {
         join_all(rotations).await.contains(&true)
     }
 
-    /// Asks once. The cluster may refuse during an upgrade, or be unable to answer.
+    /// Asks once. The cluster may be unable to answer.
     async fn rotate_root(&self, at: Duration) -> bool {
         sleep(at).await;
         let Some(leader) = self.world.leader() else {

@@ -73,7 +73,6 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         .ask_manager(|manager| async move { manager.backup().await })
         .await?;
 
-    // A cluster at an older level gets its duties after its upgrade.
     if run.has_duties()
         && let Err(reason) = run.assign_duties().await
     {

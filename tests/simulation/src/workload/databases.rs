@@ -7,7 +7,6 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
 
 use crate::volumes::GUARDED;
@@ -45,7 +44,7 @@ pub(super) fn spec(name: &str, volumes: &[&str]) -> ServiceSpec {
 pub(super) fn create(store: &Store) -> Vec<ControlRequest> {
     let mut requests = Vec::new();
     for (name, volumes) in SERVICES {
-        if store.allows(Feature::Volumes) && store.service_by_name(name).is_none() {
+        if store.service_by_name(name).is_none() {
             requests.push(ControlRequest::CreateService(Box::new(spec(name, volumes))));
         }
     }

@@ -9,7 +9,6 @@ use shoal_proto::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{BackupRequest, BackupSpec, Hidden, Location, Retention, Target};
 use shoal_proto::control::ControlRequest;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Volume;
 use shoal_proto::receiver::{Form, ReceiverRequest};
 use shoal_proto::route::Route;
@@ -44,7 +43,7 @@ pub(crate) fn create(store: &Store, target: autoscale::Target) -> Vec<ControlReq
     if store.backup_target(TARGET).is_none() {
         requests.push(ControlRequest::Backups(BackupRequest::PutTarget {
             name: TARGET.to_owned(),
-            target: Box::new(shelf(store)),
+            target: Box::new(shelf()),
         }));
     }
 
@@ -77,12 +76,9 @@ fn agree_to_terms(store: &Store) -> Option<ControlRequest> {
     Some(super::update_cluster(cluster, spec))
 }
 
-fn shelf(store: &Store) -> Target {
+fn shelf() -> Target {
     Target {
-        checks: match store.allows(Feature::SoundBackups) {
-            true => Checks::Data,
-            false => Checks::default(),
-        },
+        checks: Checks::Data,
         node_key: Some("key".to_owned()),
         schedule: "* * * * *".to_owned(),
         keep: Retention {

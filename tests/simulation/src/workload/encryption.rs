@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 
-/// Returns a change of the settings, which a cluster with older nodes refuses.
+/// Returns a change of the settings.
 pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlRequest> {
     let cluster = store.cluster()?;
     let mut spec = cluster.spec.clone();

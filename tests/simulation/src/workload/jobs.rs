@@ -8,7 +8,6 @@ use rand::rngs::StdRng;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::job::{Missed, Overlap, Schedule};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{RestartPolicy, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -58,7 +57,7 @@ fn job(name: String, store: &Store, random: &mut StdRng) -> ServiceSpec {
             missed: [Missed::Run, Missed::Skip][random.random_range(0..2)],
         };
         // Longer than the period, so that nodes of global jobs are late before their runs time out.
-        let has_timeout = spec.name.ends_with('1') && store.allows(Feature::Problems);
+        let has_timeout = spec.name.ends_with('1');
         spec.job_timeout = has_timeout.then_some(Duration::from_secs(25));
     }
     spec

@@ -7,7 +7,6 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::level::Feature;
 use shoal_proto::rollout::Steering;
 use shoal_proto::spec::ServiceSpec;
 
@@ -18,7 +17,7 @@ pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlReque
         return Some(ControlRequest::DrainNode {
             id: store.nodes().choose(random)?.id,
             deadline: deadline.map(Duration::from_secs),
-            keeps_volumes: store.allows(Feature::Volumes) && random.random_bool(0.2),
+            keeps_volumes: random.random_bool(0.2),
         });
     }
 
@@ -37,12 +36,10 @@ pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlReque
 }
 
 /// Gives some new services canaries, automatic rebalancing or a stop delay.
-pub(super) fn add_settings(store: &Store, spec: &mut ServiceSpec, random: &mut StdRng) {
-    if store.allows(Feature::Rollouts) {
-        spec.canaries = random.random_bool(0.3).then_some(1);
-        spec.rebalances = !spec.mode.is_global() && random.random_bool(0.3);
-    }
-    if store.allows(Feature::StopDelay) && random.random_bool(0.2) {
+pub(super) fn add_settings(spec: &mut ServiceSpec, random: &mut StdRng) {
+    spec.canaries = random.random_bool(0.3).then_some(1);
+    spec.rebalances = !spec.mode.is_global() && random.random_bool(0.3);
+    if random.random_bool(0.2) {
         spec.stop_delay_ms = std::num::NonZeroU32::new(2_000);
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use shoal_proto::id::{ImageNameId, NodeId};
 use shoal_proto::image::{CopyState, KeptImage};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
 use shoal_proto::time::Timestamp;
@@ -85,10 +84,7 @@ fn candidates(store: &Store) -> Vec<&Node> {
     let ready = store
         .nodes()
         .filter(|node| node.status.state == NodeState::Ready);
-    ready
-        .filter(|node| node.supports(Feature::ClusterImages))
-        .map(AsRef::as_ref)
-        .collect()
+    ready.map(AsRef::as_ref).collect()
 }
 
 /// Orders nodes, the best first. Managers know all secrets, so a copy on one of them reveals the least.

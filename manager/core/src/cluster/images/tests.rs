@@ -59,7 +59,7 @@ fn three_suitable_nodes_or_all_keep_an_image() {
 
     let (mut world, _) = deployed(6, APP);
     world.availability(2, Availability::Drain);
-    world.change_node(3, |node| node.description.as_mut().unwrap().level = 2);
+    world.lose(3);
     world.make_manager(6);
     assert_eq!(keepers(&mut world, APP), [1, 4, 6]);
 
@@ -122,7 +122,7 @@ fn a_name_without_a_digest_follows_the_newest_build() {
 }
 
 #[test]
-fn tags_need_their_level_outlast_snapshots_and_expire_if_unused() {
+fn tags_outlast_snapshots_and_expire_if_unused() {
     let store_tag = |name: &str| {
         let mut tag = Tag {
             name: name.to_owned(),
@@ -131,7 +131,6 @@ fn tags_need_their_level_outlast_snapshots_and_expire_if_unused() {
         tag.image.digest = format!("sha256:{}", name.repeat(64));
         ControlRequest::StoreTag(Box::new(tag))
     };
-    assert!(World::with_level(1, 2).request(store_tag("a")).is_err());
 
     let (mut world, _) = deployed(1, APP);
     world.request(store_tag("a")).unwrap();

@@ -361,9 +361,3 @@ fn a_removal_spares_the_network_of_another_service() {
     world.run();
     assert_eq!(world.request(removal), Err(not_found("shop")));
 }
-
-#[test]
-fn stacks_need_their_level() {
-    let failure = send(&mut World::with_level(1, 2), &shop("one")).unwrap_err();
-    assert!(failure.message.contains("upgrade"), "{failure}");
-}

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use shoal_proto::backup::{Cover, Protection};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
 use shoal_proto::volume::Storage;
 
@@ -27,7 +26,7 @@ fn present(store: &Store, volume: &Volume) -> Cover {
 pub(super) fn noted(store: &Store, volume: &Volume) -> Option<Volume> {
     let cover = volume.cover.with(present(store, volume));
     let is_new = cover != volume.cover && volume.storage != Storage::Shared;
-    (is_new && store.allows(Feature::SoundBackups)).then(|| Volume {
+    is_new.then(|| Volume {
         cover,
         ..volume.clone()
     })

@@ -10,7 +10,6 @@ use super::Subject;
 use super::due::is_late;
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
-use crate::store::newer::Restrict;
 
 /// A task rests so many times as long as it was frozen. So scheduled pauses take at most 2 % of its time.
 const REST: u32 = 49;
@@ -18,8 +17,7 @@ const REST: u32 = 49;
 const LIFETIME: Duration = Duration::from_hours(30 * 24);
 const LONGEST_REASON: usize = 1_000;
 
-pub(super) fn change(store: &Store, mut record: Protection) -> Option<Change> {
-    record.restrict(store.level());
+pub(super) fn change(store: &Store, record: Protection) -> Option<Change> {
     match store.protection(&record.service) {
         Some(old) if **old == record => None,
         Some(_) => Some(Change::update(record)),

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use shoal_proto::backup::check::{Checks, Extent, PARTS};
 use shoal_proto::backup::{BackupSpec, Chore, Contents, Runs, Target};
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, Usage, Volume};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Storage;
@@ -169,10 +168,10 @@ impl Subject {
         runs.filter(|runs| is_in(store, runs, &self.target))
     }
 
-    /// Sorts the volumes of a point by their `sizes`. A node of release 0.4 tells only the size of all.
+    /// Sorts the volumes of a point by their `sizes`.
     pub fn contents(&self, store: &Store, sizes: &[u64], total_bytes: u64) -> Contents {
         let last = store.runs(self.service_name(), &self.part, self.chore);
-        // Below level 5, only the size of all volumes is known.
+        // A run that was stored below level 5 has only the size of all volumes.
         let had_data = |name: &String, last: &Runs| {
             last.contents.filled.contains(name)
                 || last.contents.emptied.contains(name)
@@ -182,7 +181,7 @@ impl Subject {
         let mut contents = Contents::default();
         for (index, volume) in self.volumes().iter().enumerate() {
             let name = &volume.name;
-            if *sizes.get(index).unwrap_or(&total_bytes) > 0 {
+            if sizes.get(index).is_some_and(|size| *size > 0) {
                 contents.filled.insert(name.clone());
             } else if self.chore == Chore::Backup && last.is_some_and(|last| had_data(name, last)) {
                 contents.emptied.insert(name.clone());
@@ -234,7 +233,6 @@ impl Subject {
 fn next_extent(store: &Store, target: &Target) -> Option<Extent> {
     let last = store.inspection(target).map_or(0, |known| known.last_part);
     match target.checks {
-        _ if !store.allows(Feature::SoundBackups) => None,
         Checks::None => None,
         Checks::Structure => Some(Extent::Structure),
         Checks::Data => Some(Extent::Part(last % PARTS + 1)),

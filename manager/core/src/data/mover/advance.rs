@@ -126,7 +126,7 @@ impl Mover<'_, '_> {
         if !has_reached(group, moving, &MoveProgress::Verified) {
             self.check_node(group.node, "source")?;
         }
-        check_source(store, group, is_drained(store, group.node))?;
+        check_source(group, is_drained(store, group.node))?;
         if is_responsive(store, moving.to) {
             check_target(store, &mut self.targets, group, moving.to)?;
         } else if moving.phase == MovePhase::Finishing && self.has_lasted(group, moving, PATIENCE) {

@@ -56,8 +56,7 @@ fn coming_placement<'a>(store: &'a Store, service: &Service) -> Option<&'a Place
 
 /// Fails if a group can move to no node at all. With `is_drain`, the tasks of replicated services that do not follow
 /// the volumes are no obstacle, because they have to leave anyway.
-pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> Result<(), String> {
-    check_release(store, group.node)?;
+pub(super) fn check_source(group: &Group<'_>, is_drain: bool) -> Result<(), String> {
     for volume in &group.volumes {
         check_volume(volume, group.moving().is_some())?;
     }
@@ -79,16 +78,6 @@ pub(super) fn check_source(store: &Store, group: &Group<'_>, is_drain: bool) -> 
         }
     }
     Ok(())
-}
-
-fn check_release(store: &Store, node: NodeId) -> Result<(), String> {
-    if store.knows_volumes_of(node) {
-        return Ok(());
-    }
-    Err(format!(
-        "{} runs an older release: upgrade that node",
-        store.node_name(node)
-    ))
 }
 
 /// With `is_moving`, the group can wait for a volume that one of its services is just creating.
@@ -140,7 +129,6 @@ pub(super) fn is_responsive(store: &Store, node: NodeId) -> bool {
 
 /// Fails if a node cannot take the volumes of a group, whatever its tasks need.
 fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String> {
-    check_release(store, to)?;
     let node = store.node_name(to);
     if store.has_disk_pressure(to) {
         return Err(format!(
@@ -196,7 +184,7 @@ pub(super) fn find_target(
     group: &Group<'_>,
     is_drain: bool,
 ) -> Result<NodeId, String> {
-    check_source(store, group, is_drain)?;
+    check_source(group, is_drain)?;
     if group.affinity() == VolumeAffinity::Preferred
         && group.volumes.iter().any(|volume| volume.is_left())
     {

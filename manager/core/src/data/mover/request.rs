@@ -112,7 +112,7 @@ fn check(store: &Store, group: &Group<'_>, to: NodeId, now: Timestamp) -> Result
         return Err("a task is starting elsewhere without the data".to_owned());
     }
     check_reachable(store, group)?;
-    check_source(store, group, is_drained(store, group.node))?;
+    check_source(group, is_drained(store, group.node))?;
     check_target(store, &mut Targets::observe(store, now), group, to)
 }
 

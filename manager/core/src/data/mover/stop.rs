@@ -66,7 +66,6 @@ impl Mover<'_, '_> {
                 .filter(|task| task.node_id.is_some() && !service.spec.mode.is_job())
             {
                 let origin = Origin::Move {
-                    // Older nodes can decode no further reason.
                     purpose: Move {
                         from: old.id,
                         reason: MoveReason::Drain,

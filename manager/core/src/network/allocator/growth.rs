@@ -11,7 +11,6 @@ use shoal_proto::subnets::{Subnet, Subnets, longest_ipv6_prefix};
 
 use super::{MAX_SUBNETS, is_managed, list_subnets, pool, usable_ranges};
 use crate::network::hosts;
-use crate::network::old;
 use crate::store::Store;
 
 /// Share of the addresses, in percent, from which a network that cannot grow is worth a warning.
@@ -91,7 +90,6 @@ fn next_subnet(store: &Store, network: &Network, subnets: Subnets<'_>) -> Result
     if !is_automatic(store, network) {
         return Err("its subnet was chosen by a user".to_owned());
     }
-    old::check_support(store, network)?;
     // Right after the level has risen, a subnet would be chosen blindly.
     let is_awaited = |node: &&Node| node.status.is_responsive() && hosts::lacks_contacts(node);
     if let Some(node) = members(store, network).find(is_awaited) {
@@ -130,21 +128,13 @@ fn is_automatic(store: &Store, network: &Network) -> bool {
 }
 
 /// Returns the reason why a network cannot get this subnet, apart from its overlap with others.
-pub(crate) fn check_addition(
-    store: &Store,
-    network: &Network,
-    subnet: Ipv4Net,
-) -> Result<(), String> {
+pub(crate) fn check_addition(network: &Network, subnet: Ipv4Net) -> Result<(), String> {
     let subnets = network.subnets().filter(|_| is_managed(network));
     let subnets = subnets.ok_or("it is no overlay network with a subnet")?;
-    old::check_support(store, network)?;
     check_fit(network, subnets, subnet)
 }
 
-pub(in crate::network) fn members<'a>(
-    store: &'a Store,
-    network: &'a Network,
-) -> impl Iterator<Item = &'a Node> {
+fn members<'a>(store: &'a Store, network: &'a Network) -> impl Iterator<Item = &'a Node> {
     let members = store.network_members(network.id);
     members.filter_map(|id| store.node(id)).map(AsRef::as_ref)
 }

@@ -54,7 +54,7 @@ fn allocate(store: &Store, network: &Network) -> Result<NetworkAllocation, Strin
         further_subnets: subnets.collect::<Result<_, _>>()?,
         ipv6_subnet: ipv6_subnet.transpose()?,
         vni,
-        path_mtu: hosts::path_mtu(store),
+        path_mtu: Some(hosts::path_mtu(store)),
         reclaimed: BTreeMap::new(),
     })
 }
@@ -83,7 +83,7 @@ fn find_vni(store: &Store) -> Option<u32> {
 }
 
 /// Allocates an address on the routing mesh for each node as soon as a service has a port or a route there. Releases the
-/// address when the mesh is removed, or if the node's release would reach only the first of several subnets.
+/// address when the mesh is removed.
 pub(crate) fn allocate_nodes(draft: &mut Draft<'_>, nodes: &[NodeId], reclaim: super::Reclaim) {
     let is_needed = draft.store.is_mesh_needed();
     for id in nodes {
@@ -92,9 +92,7 @@ pub(crate) fn allocate_nodes(draft: &mut Draft<'_>, nodes: &[NodeId], reclaim: s
         };
 
         let mesh = draft.store.ingress_network();
-        let mesh = mesh.filter(|mesh| {
-            !mesh.pending_delete && !crate::network::old::is_too_old_for(mesh, node)
-        });
+        let mesh = mesh.filter(|mesh| !mesh.pending_delete);
         let address = match (mesh, node.ingress_address) {
             (Some(mesh), None) if is_needed && mesh.allocation.is_some() => {
                 let mesh = mesh.id;

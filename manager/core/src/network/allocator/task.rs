@@ -13,7 +13,6 @@ use super::{Reclaim, allocate_address, is_managed, service, uses_ingress};
 use crate::store::Store;
 use crate::store::change::TaskPatch;
 use crate::store::draft::Draft;
-use crate::store::newer::Restrict;
 
 pub(super) const NO_INGRESS: &str =
     "service needs ingress network, but no ingress network is present";
@@ -165,15 +164,13 @@ fn refuse(draft: &mut Draft<'_>, task: &Task, obstacle: Obstacle, full: &mut Ful
         full.known.entry(id).or_insert_with(relieve).cause
     });
 
-    let mut status = TaskStatus {
+    let status = TaskStatus {
         timestamp: draft.now,
         error: reason,
         cause,
         cause_since: cause.map_or(Timestamp::ZERO, |_| draft.now),
         ..task.status.clone()
     };
-    // A cause that the entry loses would be planned again in each pass.
-    status.restrict(draft.store.level());
     if task.status.error != status.error || task.status.cause != status.cause {
         draft.set_status(task.id, status);
     }

@@ -420,13 +420,6 @@ fn the_writes_of_a_deposed_leader_change_nothing() {
 }
 
 #[test]
-fn nothing_is_written_below_the_level() {
-    let mut site = Site(World::with_level(1, 3));
-    let record = site.record(HOST);
-    assert!(site.send(CertificateRequest::Store(record.into())).is_err());
-}
-
-#[test]
 fn diagnosis_health_and_events_tell_of_a_certificate() {
     let mut site = Site::ready("shop.example.com:80");
     let told = |site: &Site| {

@@ -31,12 +31,6 @@ fn report_key(world: &mut World, node: u128, key: u8) {
     });
 }
 
-fn set_level(world: &mut World, node: u128, level: u32) {
-    world.change_node(node, |node| {
-        node.description.as_mut().unwrap().level = level
-    });
-}
-
 fn change(world: &mut World, change: impl FnOnce(&mut EncryptionSpec)) -> Result<(), Failure> {
     let cluster = world.store.cluster().unwrap();
     let mut spec = cluster.spec.clone();
@@ -193,17 +187,12 @@ fn a_node_cannot_take_the_key_or_the_address_of_another() {
 }
 
 #[test]
-fn the_setting_covers_the_mesh_and_is_refused_while_a_node_is_too_old() {
+fn the_setting_covers_the_mesh() {
     let mut world = World::new(2);
     world.create(publishing(port(8080, 80)));
     report_key(&mut world, 1, 1);
-    set_level(&mut world, 2, 2);
     let mut copies = Copies::of(&world);
     copies.follow(&mut world);
-    let refusal = change(&mut world, |spec| spec.covers_all = true).unwrap_err();
-    assert!(refusal.message.contains("node n2 is too old"), "{refusal}");
-
-    set_level(&mut world, 2, 3);
     report_key(&mut world, 2, 2);
     change(&mut world, |spec| spec.covers_all = true).unwrap();
     copies.follow(&mut world);
@@ -212,48 +201,6 @@ fn the_setting_covers_the_mesh_and_is_refused_while_a_node_is_too_old() {
     change(&mut world, |spec| spec.covers_all = false).unwrap();
     copies.follow(&mut world);
     assert_eq!(copies.peers(2), []);
-}
-
-#[test]
-fn an_old_node_that_joins_later_gets_nothing_encrypted_until_its_upgrade() {
-    let mut world = World::new(1);
-    change(&mut world, |spec| spec.covers_all = true).unwrap();
-    world.create_network(attachable("closed"));
-    let service = world.create(publishing(port(8080, 80)));
-    let old = world.add_node(2);
-    set_level(&mut world, 2, 2);
-    let mut copies = Copies::of(&world);
-    copies.follow(&mut world);
-    report_key(&mut world, 1, 1);
-    copies.follow(&mut world);
-
-    assert_eq!(copies.of_node(2).count(), 0);
-    assert_eq!(world.running(service).len(), 1);
-    let refusal = world.attach(2, joining("closed", "guest")).unwrap_err();
-    assert!(
-        refusal
-            .message
-            .contains("newer release of Shoal on node n2"),
-        "{refusal}"
-    );
-    assert_eq!(
-        hosts::of(&world.store, world.store.node(old).unwrap()).len(),
-        1
-    );
-
-    set_level(&mut world, 2, 3);
-    copies.follow(&mut world);
-    assert_eq!(copies.peers(2), [(1, 1)]);
-    assert_eq!(world.running(service).len(), 2);
-}
-
-#[test]
-fn encryption_needs_its_level() {
-    let mut world = World::with_level(1, 2);
-    let refusal =
-        crate::services::validate::network(&encrypted("closed"), &world.store).unwrap_err();
-    assert!(refusal.message.contains("needs level 3"), "{refusal}");
-    assert!(change(&mut world, |spec| spec.covers_all = true).is_err());
 }
 
 #[test]

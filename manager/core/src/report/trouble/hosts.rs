@@ -10,7 +10,6 @@ use shoal_proto::object::Node;
 use super::{Kind, Trouble, nodes};
 use crate::network::encryption;
 use crate::network::hosts::{answers_probes, data_address, report};
-use crate::network::old::{admits, is_too_old_for};
 use crate::scheduler::bytes;
 use crate::store::Store;
 
@@ -162,25 +161,15 @@ impl Host<'_> {
 
     fn check_mesh(&mut self) {
         let node = self.node;
-        let mesh = self.store.ingress_network();
-        if mesh.is_some_and(|mesh| is_too_old_for(mesh, node)) {
-            let detail = "the routing mesh has several subnets, so this node serves no published \
-                          ports: upgrade the node";
-            self.add(Kind::MeshUnserved, detail);
-        }
         if node.description.is_none() || !node.status.is_responsive() {
             return;
         }
 
         let reported = node.reported_key();
-        let detail = if mesh.is_some_and(|mesh| !admits(self.store, mesh.id, node.id)) {
-            "the release on this node is too old for the encrypted routing mesh: upgrade the node"
-        } else if reported.is_some() && reported != node.tunnel.map(|end| end.key) {
-            "this node reports the encryption key of another node: run `swarm update --rotate-encryption-keys`"
-        } else {
-            return;
-        };
-        self.add(Kind::Encryption, detail);
+        if reported.is_some() && reported != node.tunnel.map(|end| end.key) {
+            let detail = "this node reports the encryption key of another node: run `swarm update --rotate-encryption-keys`";
+            self.add(Kind::Encryption, detail);
+        }
     }
 }
 

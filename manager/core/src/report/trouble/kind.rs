@@ -139,9 +139,7 @@ kinds! {
     RoutesUnserved = Warn, NodeFault, health: Health::Impaired, node: "routes", doctor: NODE_FAULT;
     /// A manager cannot open the port for users, or cannot serve the dashboard.
     AccessClosed = Warn, NodeFault, health: Health::Impaired, node: "access", doctor: NODE_FAULT;
-    /// A node is too old for a routing mesh with several subnets.
-    MeshUnserved = Warn, NodeFault, health: Health::Impaired, node: "mesh", doctor: NODE_FAULT;
-    /// A node is too old for the encrypted routing mesh, or reports the key of another node.
+    /// A node reports the encryption key of another node.
     Encryption = Warn, NodeFault, health: Health::Impaired, node: "encryption", doctor: NODE_FAULT;
     /// An overlay network uses 80 % of its addresses, and does not [grow](../networks/addresses.md).
     NetworkFilling = Warn, Network, doctor: NETWORK_FULL;

@@ -220,16 +220,15 @@ fn a_deployment_that_awaits_an_imported_service_does_not_repeat_it() {
 fn an_import_that_could_not_keep_a_task_ended_is_refused() {
     let seed = || once(replicated("seed", 2));
     let done = |slot| ended(slot, 1, "");
-    for (level, spec, tasks, words) in [
-        (4, seed(), vec![done(1)], "needs level 5"),
-        (5, seed(), vec![done(0)], "no such slot"),
-        (5, seed(), vec![done(1), done(1)], "no such slot"),
-        (5, seed(), vec![done(1), done(2), done(3)], "no such slot"),
-        (5, once(global("seed")), vec![done(1)], "no such slot"),
-        (5, seed(), vec![ended(1, 9, "")], "not have its node"),
-        (5, replicated("seed", 1), vec![done(1)], "restart policy"),
+    for (spec, tasks, words) in [
+        (seed(), vec![done(0)], "no such slot"),
+        (seed(), vec![done(1), done(1)], "no such slot"),
+        (seed(), vec![done(1), done(2), done(3)], "no such slot"),
+        (once(global("seed")), vec![done(1)], "no such slot"),
+        (seed(), vec![ended(1, 9, "")], "not have its node"),
+        (replicated("seed", 1), vec![done(1)], "restart policy"),
     ] {
-        let refusal = import(&mut World::with_level(1, level), spec, &tasks).unwrap_err();
+        let refusal = import(&mut World::new(1), spec, &tasks).unwrap_err();
         assert!(refusal.message.contains(words), "{refusal:?}");
     }
 }

@@ -158,11 +158,6 @@ fn impossible_dependencies_are_refused() {
 fn the_plan_warns_that_a_renamed_service_interrupts_its_route() {
     let routes = shoal_proto::route::parse_routes("http://shop.test:80").unwrap();
     let mut shop = Shop::new();
-    for node in 1..=2 {
-        shop.world.change_node(node, |node| {
-            node.description.as_mut().unwrap().level = shoal_proto::level::LEVEL
-        });
-    }
     shop.spec("app").routes.clone_from(&routes);
     shop.deploy();
 

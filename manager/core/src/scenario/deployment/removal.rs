@@ -111,15 +111,3 @@ fn a_service_stops_at_once_when_a_new_one_takes_its_name() {
     assert_eq!(running(&shop, true), ["app", "proxy"]);
     assert!(!resolves(&shop, "app"));
 }
-
-#[test]
-fn at_level_3_all_services_stop_at_once() {
-    let mut shop = Shop::new();
-    let fates = std::mem::take(&mut shop.world.fates);
-    shop.world = World::with_level(2, 3);
-    shop.world.fates = fates;
-    shop.deploy();
-
-    remove(&mut shop);
-    assert_eq!(running(&shop, true), ["app", "db"]);
-}

@@ -10,7 +10,6 @@ use shoal_proto::stack::NAMESPACE_LABEL;
 use super::*;
 use crate::cluster::images::in_use;
 use crate::cluster::images::needs::tests::rank;
-use crate::store::newer::LEVEL;
 use crate::testing::{on, overlay};
 
 fn password(shop: &Shop) -> &[u8] {
@@ -174,20 +173,7 @@ fn large_revisions_shorten_the_history_but_leave_a_way_back() {
 
 #[test]
 fn a_pruned_or_renamed_service_returns_to_its_volume() {
-    assert!(prune_rename_and_remove(LEVEL).is_empty());
-    // Homes go with their stack.
-    let warnings = prune_rename_and_remove(3);
-    assert_eq!(warnings.len(), 1);
-    assert!(warnings[0].starts_with("the volumes of storage stay on n2:"));
-}
-
-/// Returns the warnings of the stack's removal.
-fn prune_rename_and_remove(level: u32) -> Vec<String> {
     let mut shop = Shop::new();
-    shop.world = World {
-        fates: shop.world.fates,
-        ..World::with_level(2, level)
-    };
     shop.add("files");
     Arc::make_mut(&mut shop.spec("files").task).container.mounts = vec![Mount {
         kind: MountKind::Volume,
@@ -225,7 +211,7 @@ fn prune_rename_and_remove(level: u32) -> Vec<String> {
     let Ok(ControlResponse::Stack { warnings, .. }) = removed else {
         panic!("{removed:?}")
     };
-    warnings
+    assert_eq!(warnings, [""; 0]);
 }
 
 #[test]

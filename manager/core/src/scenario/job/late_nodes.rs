@@ -166,19 +166,6 @@ fn a_queued_time_begins_with_the_first_free_node() {
     assert_eq!(runs(&world, id), [Completed, Completed]);
 }
 
-#[test]
-fn level_3_stores_no_late_node() {
-    let mut world = World::with_level(2, 3);
-    let mut spec = global_job();
-    spec.schedule.cron = Some("* * * * * *".into());
-    let id = world.create(spec);
-    wait(&mut world, 1);
-    end_on(&mut world, id, 1, TaskState::Complete);
-    wait(&mut world, 1);
-    assert_eq!(runs(&world, id), [Running]);
-    assert_eq!(world.service(id).job.runs[0].overlapped_times, 0);
-}
-
 /// Returns the number of a job's tasks that a node was allowed to start, and that have not ended.
 fn started_on(world: &World, id: ServiceId, node: u128) -> usize {
     let tasks = world.store.tasks_of_service_on(id, NodeId::from_bits(node));

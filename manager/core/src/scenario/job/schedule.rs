@@ -177,24 +177,6 @@ fn a_period_keeps_its_times_over_changes_of_the_leader() {
 }
 
 #[test]
-fn newer_forms_are_refused_while_a_manager_may_not_know_them() {
-    let scheduled = |cron: &str| {
-        let mut spec = job(1, 1);
-        spec.schedule.cron = Some(cron.into());
-        spec
-    };
-    let mut older = World::with_level(1, 3);
-    for cron in ["@every 1h", "0/15 * * * *", "0 3 * * Sunday"] {
-        assert!(
-            refusal(&mut older, scheduled(cron)).contains("level 4"),
-            "{cron}"
-        );
-        World::new(1).create(scheduled(cron));
-    }
-    older.create(scheduled("*/15 3 * * sun"));
-}
-
-#[test]
 fn bad_schedules_are_refused_by_name() {
     let mut world = World::new(1);
     let mut refuse = |mut spec: ServiceSpec, cron: &str, zone: &str| {

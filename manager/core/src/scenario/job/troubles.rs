@@ -137,18 +137,16 @@ fn a_run_that_keeps_failing_is_a_trouble_until_a_run_completes() {
 }
 
 #[test]
-fn a_failed_run_stays_a_trouble_during_the_next_one_at_each_level() {
-    for level in [3, 4] {
-        let mut world = World::with_level(1, level);
-        let id = world.create(restarting(job(1, 1), RestartCondition::None, 0));
-        world.run();
-        world.report_error(world.running(id)[0].id, TaskState::Failed, "exit 3");
-        world.run();
-        run_again(&mut world, id, false).unwrap();
-        assert_trouble(&world, id, Fault::JobFailed, "slot 1: exit 3");
-        complete(&mut world, id);
-        assert_eq!(fault(&world, id), None);
-    }
+fn a_failed_run_stays_a_trouble_during_the_next_one() {
+    let mut world = World::new(1);
+    let id = world.create(restarting(job(1, 1), RestartCondition::None, 0));
+    world.run();
+    world.report_error(world.running(id)[0].id, TaskState::Failed, "exit 3");
+    world.run();
+    run_again(&mut world, id, false).unwrap();
+    assert_trouble(&world, id, Fault::JobFailed, "slot 1: exit 3");
+    complete(&mut world, id);
+    assert_eq!(fault(&world, id), None);
 }
 
 #[test]

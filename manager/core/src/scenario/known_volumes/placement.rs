@@ -4,7 +4,7 @@ use shoal_proto::control::{ControlResponse, StackRequest};
 use shoal_proto::stack::{Dependency, StackService};
 
 use super::*;
-use crate::store::newer::raise;
+use crate::store::migrate::raise;
 use crate::testing::global;
 
 fn warnings(site: &mut Site, spec: ServiceSpec) -> (ServiceId, String) {
@@ -180,30 +180,23 @@ fn shared_storage_ties_no_task() {
 }
 
 #[test]
-fn volumes_of_plugins_and_old_workers_tie_without_records() {
-    for (level, driver) in [(3, ""), (LEVEL, "lvm")] {
-        let mut site = Site::new(1);
-        let describe = |site: &mut Site, number, level| {
-            site.world.change_node(number, |node| {
-                let description = node.description.as_mut().unwrap();
-                description.level = level;
-                description.plugins = vec![("Volume".into(), "lvm".into())];
-            });
-        };
-        describe(&mut site, 1, level);
-        let db = site.start(with_task(single("db"), |task| {
-            task.container.mounts[0].volume_driver = driver.into()
-        }));
-        site.world.add_node(2);
-        describe(&mut site, 2, LEVEL);
-        site.crash(db);
-        assert_eq!(site.place(db), "n1");
-        assert_eq!(site.duties(1), []);
-
-        describe(&mut site, 1, LEVEL);
-        site.run();
-        assert_eq!(site.rows(1).is_confirmed(), driver.is_empty());
-    }
+fn volumes_of_plugins_tie_without_records() {
+    let mut site = Site::new(1);
+    let install_plugin = |site: &mut Site, number| {
+        site.world.change_node(number, |node| {
+            node.description.as_mut().unwrap().plugins = vec![("Volume".into(), "lvm".into())];
+        });
+    };
+    install_plugin(&mut site, 1);
+    let db = site.start(with_task(single("db"), |task| {
+        task.container.mounts[0].volume_driver = "lvm".into()
+    }));
+    site.world.add_node(2);
+    install_plugin(&mut site, 2);
+    site.crash(db);
+    assert_eq!(site.place(db), "n1");
+    assert_eq!(site.duties(1), []);
+    assert!(!site.rows(1).is_confirmed());
 }
 
 #[test]
@@ -230,12 +223,6 @@ fn a_node_that_is_lost_before_its_first_report_is_awaited() {
 #[test]
 fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
     let mut site = Site::with_level(1, 3);
-    let following = with_affinity(single("early"), VolumeAffinity::Follow);
-    assert!(
-        site.world
-            .request(ControlRequest::CreateService(Box::new(following)))
-            .is_err()
-    );
     let first = site.start(single("first"));
     let pruned = mounting(replicated("pruned", 1), &["old-{{.Task.Slot}}"]);
     deploy(&mut site, vec![member(pruned.clone())]);
@@ -251,7 +238,6 @@ fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
     site.run();
     let store = &site.world.store;
     assert!(store.tasks().eq(before.tasks()) && store.services().eq(before.services()));
-    assert_eq!(store.homes_of_service(first).count(), 0);
     assert_eq!(
         store.volume_affinity(&single("db")),
         VolumeAffinity::Preferred

@@ -4,7 +4,7 @@ use shoal_proto::object::ManagerMember;
 
 use super::*;
 use crate::cluster::recovery::{self, Survivor};
-use crate::store::newer::raise;
+use crate::store::migrate::raise;
 use crate::testing::global;
 use crate::volumes::report::MAX_VOLUMES;
 

@@ -106,16 +106,9 @@ fn a_cluster_that_is_recovered_during_the_last_pass_asks_the_user() {
     assert_eq!(site.volume().standing, Standing::InDoubt);
 }
 
-fn downgrade(site: &mut Site, number: u128) {
-    site.world
-        .change_node(number, |node| node.description.as_mut().unwrap().level = 3);
-}
-
 type Obstacle = (&'static str, fn(&mut Site));
 
-const OBSTACLES: [Obstacle; 6] = [
-    ("n1 runs an older release", |site| downgrade(site, 1)),
-    ("n2 runs an older release", |site| downgrade(site, 2)),
+const OBSTACLES: [Obstacle; 4] = [
     ("has options", |site| {
         site.disks().storage = Storage::Mounted
     }),

@@ -11,7 +11,7 @@ use shoal_proto::spec::{
 use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
-use crate::testing::{Fate, World, image, on, overlay};
+use crate::testing::{Fate, image, on, overlay};
 
 const UNHEALTHY: Fate = Fate::EndsUnseen(TaskState::Failed);
 
@@ -277,20 +277,6 @@ fn new_replicas_get_the_current_spec_if_the_proven_one_has_lost_its_network() {
     web.world.fates.clear();
     web.scale(2);
     assert_eq!(web.state(), "paused 2");
-}
-
-#[test]
-fn level_3_copies_old_tasks_instead_of_storing_a_spec() {
-    let mut world = World::with_level(1, 3);
-    world.fates.insert("web:2".into(), UNHEALTHY);
-    let id = world.create(spec(3, UpdateOrder::StopFirst));
-    let mut web = Web { world, id };
-    web.after(100);
-    web.deploy("web:2");
-    web.kill("web:1");
-    web.scale(4);
-    assert_eq!(web.state(), "paused 1 1 1");
-    assert_eq!(web.world.service(id).proven, None);
 }
 
 #[test]

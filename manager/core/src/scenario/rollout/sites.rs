@@ -170,13 +170,3 @@ fn a_failure_outlasts_an_election_and_ends_with_the_stop_of_its_service() {
     successor.run(&mut web.world, 5);
     assert_eq!(web.world.service(web.id).site_failure, None);
 }
-
-#[test]
-fn a_cluster_of_a_lower_level_stores_no_failure() {
-    let mut world = World::with_level(1, 4);
-    world.create(routed());
-    let mut load = Load::with_requests(10);
-    load.broken = Some("web:1");
-    load.run(&mut world, 120);
-    assert_eq!(load.decisions, 0);
-}

@@ -50,13 +50,8 @@ fn write(world: &mut World, author: &str, routes: &str) -> ServiceId {
 }
 
 #[test]
-fn the_options_need_their_level_and_a_usable_secret() {
-    for option in ["sticky", "allow=10.0.0.0/8"] {
-        let spec = routed("web", &format!("a.test:80,{option}"));
-        assert!(refusal(&World::with_level(1, 4), &spec).contains("needs level 5"));
-    }
-
-    let mut world = cluster(1);
+fn a_password_needs_a_usable_secret() {
+    let mut world = World::new(1);
     let spec = routed("web", "a.test:80,password=staff");
     assert!(refusal(&world, &spec).contains("which the service does not have"));
     let spec = with_secret(&mut world, spec, "staff", "ann:plain");
@@ -65,7 +60,7 @@ fn the_options_need_their_level_and_a_usable_secret() {
 
 #[test]
 fn a_guard_hides_all_paths_of_its_host_and_only_serving_nodes_get_passwords() {
-    let mut world = cluster(2);
+    let mut world = World::new(2);
     set_routing(&mut world, |spec| {
         spec.nodes = vec!["node.labels.edge==yes".into()]
     });
@@ -104,7 +99,7 @@ fn a_guard_hides_all_paths_of_its_host_and_only_serving_nodes_get_passwords() {
 
 #[test]
 fn the_guard_of_an_admin_holds_until_an_admin_lifts_it() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     for (author, options, enforced) in [
         (DEPLOYER, "allow=10.0.0.0/8", "[10.0.0.0/8]"),
         (DEPLOYER, "", "[]"),
@@ -126,7 +121,7 @@ fn the_guard_of_an_admin_holds_until_an_admin_lifts_it() {
     }
 
     for (author, is_kept) in [(DEPLOYER, true), (ADMIN, false)] {
-        let mut world = cluster(1);
+        let mut world = World::new(1);
         let web = write(&mut world, ADMIN, "a.test:80,allow=10.0.0.0/8");
         send(&mut world, author, &ControlRequest::RemoveService(web));
         let guards = &world.store.cluster().unwrap().route_guards;
@@ -136,7 +131,7 @@ fn the_guard_of_an_admin_holds_until_an_admin_lifts_it() {
 
 #[test]
 fn the_guard_of_an_admin_covers_its_path_whichever_routes_remain() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let web = write(&mut world, DEPLOYER, "a.test:80 a.test/admin/health:80");
     let gates = |world: &World| {
         let gates = record(world, web).gates.into_values();
@@ -164,7 +159,7 @@ fn the_guard_of_an_admin_covers_its_path_whichever_routes_remain() {
 
 #[test]
 fn proxies_learn_that_a_task_is_starting_only_while_none_serves() {
-    let mut world = cluster(1);
+    let mut world = World::new(1);
     let web = world.create(routed("web", "a.test:80"));
     world.settle();
     assert!(record(&world, web).is_starting);

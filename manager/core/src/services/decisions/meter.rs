@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::requests::{Counts, NodeCounts, Outcome, Outcomes, ServiceCounts};
+use shoal_proto::requests::{Counts, NodeCounts, Outcomes, ServiceCounts};
 
 #[derive(Debug, Default)]
 pub(super) struct Meter {
@@ -75,14 +75,7 @@ impl Meter {
 
 impl Reading {
     fn of(answer: &NodeCounts, service: ServiceId) -> Self {
-        let mut counts = answer.services.get(&service).cloned().unwrap_or_default();
-        if !answer.has_outcomes {
-            for one in counts.tasks.values_mut().chain([&mut counts.clients]) {
-                let others =
-                    Outcomes::of(Outcome::Success, one.requests.saturating_sub(one.errors));
-                one.outcomes = Outcomes::of(Outcome::ServerError, one.errors).plus(others);
-            }
-        }
+        let counts = answer.services.get(&service).cloned().unwrap_or_default();
         Self {
             process: answer.process,
             uptime: answer.uptime,
@@ -124,7 +117,7 @@ mod tests {
         Some(NodeCounts {
             process,
             uptime: Duration::from_secs(uptime_seconds),
-            has_outcomes: false,
+            has_outcomes: true,
             services: [(
                 ServiceId::default(),
                 ServiceCounts {
@@ -135,24 +128,6 @@ mod tests {
             )]
             .into(),
         })
-    }
-
-    #[test]
-    fn the_errors_of_an_older_proxy_are_errors_of_the_server() {
-        let mut older = answer(1, 100, 10).unwrap();
-        older
-            .services
-            .entry(ServiceId::default())
-            .or_default()
-            .clients
-            .errors = 3;
-        let outcomes = Reading::of(&older, ServiceId::default())
-            .counts
-            .clients
-            .outcomes;
-        let expected =
-            Outcomes::of(Outcome::Success, 7).plus(Outcomes::of(Outcome::ServerError, 3));
-        assert_eq!(outcomes, expected);
     }
 
     #[test]

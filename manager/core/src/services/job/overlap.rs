@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::job::{JobFailure, JobStatus, Overlap, RunState};
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::time::Timestamp;
 
@@ -71,7 +70,7 @@ fn can_begin(store: &Store, service: &Service) -> bool {
     if !service.job.is_running() {
         return true;
     }
-    if !service.spec.mode.is_global() || !store.allows(Feature::Problems) {
+    if !service.spec.mode.is_global() {
         return false;
     }
 

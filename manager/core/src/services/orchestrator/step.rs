@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::TaskId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::rollout::MoveReason;
 use shoal_proto::spec::UpdateOrder;
@@ -187,7 +186,6 @@ impl Rules<'_> {
         if task.status.state != TaskState::Pending
             || task.node_id.is_some()
             || slot.runnable().count() > 1
-            || !store.allows(Feature::BlockedUpdates)
             || !is_blocked(store, task)
         {
             return None;
@@ -249,8 +247,7 @@ impl Rules<'_> {
     /// Returns the successor that must not keep the current task from its restarts.
     fn blocked<'a>(&self, slot: &SlotView<'a>) -> Option<&'a Arc<Task>> {
         let (task, purpose) = slot.successor?;
-        let counts = self.store.allows(Feature::BlockedUpdates);
-        (counts && purpose == Purpose::BlockedUpdate).then_some(task)
+        (purpose == Purpose::BlockedUpdate).then_some(task)
     }
 
     /// A task that has failed while it was being prepared is replaced only after its restart delay. Otherwise a missing

@@ -157,13 +157,6 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_level_stores_no_author() {
-        let mut world = World::with_level(1, shoal_proto::level::Feature::Problems.level() - 1);
-        create(&mut world, "ann");
-        assert_eq!(authors(&world, "web"), [""]);
-    }
-
-    #[test]
     fn the_services_of_a_stack_get_the_author_of_their_deployment() {
         let mut world = World::new(1);
         for (author, name) in [("ann", "web:2"), ("bo", "web:3")] {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState, Step};
 use shoal_proto::time::Timestamp;
@@ -332,8 +331,7 @@ impl Begun {
                 self.warnings.push(format!("service {name}: {warning}"));
             }
         }
-        let finds_data = self.after.allows(Feature::Volumes) && wanted.spec.is_single();
-        if was_global && wanted.spec.follows_volumes() && !finds_data {
+        if was_global && wanted.spec.follows_volumes() && !wanted.spec.is_single() {
             self.warnings.push(format!(
                 "service {name} is no longer global, so its tasks may start on nodes without their volumes: \
                  add a placement constraint"

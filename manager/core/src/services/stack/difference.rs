@@ -7,7 +7,6 @@ use shoal_proto::error::Failure;
 use shoal_proto::extension::backups;
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::job::RunState;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::rollout::{FormerSpec, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec, TaskSpec};
@@ -121,9 +120,7 @@ fn has_ended_before_import(store: &Store, service: &Service) -> bool {
 /// Returns the spec of a file with the present settings for backups and standby copies that no revision has named. If
 /// these no longer suit the spec, they end, and the volumes tell of it.
 pub fn with_protection(store: &Store, stack: &Stack, wanted: &ServiceSpec) -> ServiceSpec {
-    let present = store
-        .service_by_name(&wanted.name)
-        .filter(|_| store.allows(Feature::SoundBackups));
+    let present = store.service_by_name(&wanted.name);
     let Some(present) = present.filter(|one| !one.spec.backup.is_default()) else {
         return wanted.clone();
     };

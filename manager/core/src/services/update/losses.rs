@@ -14,7 +14,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -43,7 +42,7 @@ pub(super) fn judge(
     service: &Service,
     slots: &Slots,
 ) -> Option<UpdateStatus> {
-    if !is_advancing(service) || !draft.store.allows(Feature::Interruptions) {
+    if !is_advancing(service) {
         return None;
     }
 
@@ -120,7 +119,7 @@ pub(super) fn watched_since(
     contact: Option<Duration>,
 ) -> Option<Timestamp> {
     let node = store.node_of(task);
-    match node.filter(|_| task.is_serving() && store.allows(Feature::Interruptions)) {
+    match node.filter(|_| task.is_serving()) {
         Some(node) if node.status.silent || task.status.is_out_of_service => None,
         Some(_) if reported_at(store, task, now, contact).is_some() => None,
         Some(node) if node.status.since <= now => Some(task.running_since.max(node.status.since)),
@@ -138,9 +137,7 @@ fn reported_at(
 ) -> Option<Timestamp> {
     let contact =
         contact.filter(|contact| task.is_serving() && now.since(task.running_since) > *contact)?;
-    let node = store
-        .node_of(task)
-        .filter(|_| store.allows(Feature::Alone))?;
+    let node = store.node_of(task)?;
 
     // A node that was silent after the outage is stored as ready before its statuses arrive.
     let changed_at = Some(node.meta.updated_at).filter(|at| *at <= now);
@@ -164,7 +161,7 @@ pub(super) fn await_reports(draft: &mut Draft<'_>, service: &Service, slots: &Sl
 /// Lets a new leader give overdue tasks their time for the start again. The whole cluster may have been off.
 pub(crate) fn renew_deadlines(draft: &mut Draft<'_>) {
     let store = draft.base();
-    if draft.tenure.is_none_or(|tenure| tenure > BOOTING) || !store.allows(Feature::Interruptions) {
+    if draft.tenure.is_none_or(|tenure| tenure > BOOTING) {
         return;
     }
 

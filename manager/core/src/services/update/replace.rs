@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use shoal_proto::cause::Cause;
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
@@ -31,12 +30,7 @@ use crate::store::plan::SlotKey;
 pub(crate) fn replace(draft: &mut Draft<'_>, service: &Service, key: SlotKey, order: UpdateOrder) {
     let store = &draft.store;
     let slot = tasks_in(store, key);
-    // A leader of an older release would start the new task beside the old one.
-    let prepares = store.allows(Feature::PreparedUpdates);
-    let may_stay = |task: &&Arc<Task>| match task.is_serving() {
-        true => prepares || order == UpdateOrder::StartFirst,
-        false => store.allows(Feature::BlockedUpdates) && task.is_alive() && task.is_placed(),
-    };
+    let may_stay = |task: &&Arc<Task>| task.is_serving() || task.is_alive() && task.is_placed();
     let kept = slot.iter().filter(may_stay).min_by_key(|task| {
         let age = (task.spec_version, task.meta.created_at, task.id);
         (!task.is_serving(), age)
@@ -52,7 +46,7 @@ pub(crate) fn replace(draft: &mut Draft<'_>, service: &Service, key: SlotKey, or
     let follows = kept.is_some_and(|old| {
         order == UpdateOrder::StopFirst
             || !old.is_serving()
-            || prepares && holds_host_port(old, &service.endpoint.ports)
+            || holds_host_port(old, &service.endpoint.ports)
     });
     let desired = match follows {
         true => TaskState::Ready,
@@ -89,8 +83,7 @@ pub(crate) fn is_image_proven(store: &Store, service: &Service) -> bool {
 
 /// Returns whether a task waits for an address that its predecessor holds, and would get a node after that.
 pub(crate) fn lacks_only_address(store: &Store, task: &Task, now: Timestamp) -> bool {
-    let lacks_address = task.status.cause() == Some(Cause::NoAddress)
-        || !store.allows(Feature::Growth) && task.status.state == TaskState::New;
+    let lacks_address = task.status.cause() == Some(Cause::NoAddress);
     let Some(old) = predecessor(store, task).filter(|_| lacks_address && is_unplaced(task)) else {
         return false;
     };

@@ -12,7 +12,6 @@ use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 use super::{dns_name, size, subnets};
 use crate::network::allocator;
 use crate::store::Store;
-use crate::store::old::specs;
 
 /// Name of the driver option that sets the MTU.
 const MTU: &str = "com.docker.network.driver.mtu";
@@ -20,7 +19,6 @@ const MTU: &str = "com.docker.network.driver.mtu";
 /// Validates the spec of a new network. The caller checks whether the name is free.
 pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     dns_name(&spec.name)?;
-    specs::check_network(spec, store)?;
     if let Some(local) = &spec.node_local {
         super::node_local::check(spec, local)?;
         return size("network", spec);
@@ -64,7 +62,7 @@ pub fn added_subnet(
         return Err(overlap(subnet.into(), network));
     }
 
-    allocator::check_addition(store, network, subnet).map_err(|reason| {
+    allocator::check_addition(network, subnet).map_err(|reason| {
         let name = &network.spec.name;
         Failure::conflict(format!(
             "cannot add subnet {subnet} to network {name}: {reason}"

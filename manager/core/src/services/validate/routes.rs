@@ -35,9 +35,6 @@ pub(super) fn check(
     }
 
     check_tasks(spec, store)?;
-    own.map_or(Ok(()), |own| {
-        super::old::check_routed_nodes(spec, own, store)
-    })?;
     // A service keeps the routes that it has, even if an admin has ceased to share their host.
     let same_stack = own.filter(|own| stack_of(&own.spec) == stack_of(spec));
     let held = same_stack.map_or(&[][..], |own| &own.spec.routes);

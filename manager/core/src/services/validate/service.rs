@@ -17,7 +17,7 @@ use crate::network::hosts::cluster_ports;
 use crate::scheduler::is_spread_descriptor;
 use crate::services::job;
 use crate::store::constraint::Constraint;
-use crate::store::old::specs;
+use crate::store::newer::specs;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
 
 /// Largest number of slots in one service.

@@ -3,7 +3,6 @@
 //! Labels of nodes can change later. The scheduler then keeps new tasks away from the ports of routes.
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 
@@ -99,11 +98,6 @@ fn check_pair(
     let Some((_, port)) = host_ports(ports).find(|port| WEB_PORTS.contains(port)) else {
         return Ok(());
     };
-    if !store.allows(Feature::Edge) {
-        let level = Feature::Edge.level();
-        let advice = format!("publish another port; separate nodes for both need level {level}");
-        return conflict(port, &advice);
-    }
     if route_nodes.is_empty() {
         let advice = "all nodes serve routes, so choose some with 'swarm update --route-nodes'";
         return conflict(port, advice);

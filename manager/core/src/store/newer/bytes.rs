@@ -20,7 +20,7 @@ use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
 use shoal_proto::job::{JobFailure, JobStatus, Run};
-use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
+use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL};
 use shoal_proto::note::Note;
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
@@ -370,9 +370,24 @@ fn volume() -> Object {
     volume.into()
 }
 
+fn path_of(level: u32) -> String {
+    format!("{}/tests/levels/{level}.txt", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Reverses `escape_ascii`.
+fn unescaped(mut line: &str) -> Vec<u8> {
+    let forms = Vec::from_iter((0..=u8::MAX).map(|byte| (byte, byte.escape_ascii().to_string())));
+    let mut bytes = Vec::new();
+    while let Some((byte, form)) = forms.iter().find(|(_, form)| line.starts_with(form)) {
+        bytes.push(*byte);
+        line = &line[form.len()..];
+    }
+    bytes
+}
+
 /// Returns one line for each object.
 fn encoded(level: u32) -> String {
-    let mut objects = vec![
+    let objects = [
         cluster(),
         node(),
         service(),
@@ -381,25 +396,15 @@ fn encoded(level: u32) -> String {
         Secret::default().into(),
         Config::default().into(),
         Attachment::default().into(),
+        Tag::default().into(),
+        KeptImage::default().into(),
+        stack(),
+        volume(),
+        protection(),
+        certificate(),
+        ProblemRecord::default().into(),
+        receiver(),
     ];
-    if Feature::ClusterImages.is_in(level) {
-        objects.extend([Tag::default().into(), KeptImage::default().into()]);
-    }
-    if Feature::Stacks.is_in(level) {
-        objects.push(stack());
-    }
-    if Feature::Volumes.is_in(level) {
-        objects.push(volume());
-    }
-    if Feature::Backups.is_in(level) {
-        objects.push(protection());
-    }
-    if Feature::Routes.is_in(level) {
-        objects.push(certificate());
-    }
-    if Feature::Problems.is_in(level) {
-        objects.extend([ProblemRecord::default().into(), receiver()]);
-    }
 
     let mut lines = String::new();
     for mut object in objects {
@@ -426,8 +431,8 @@ fn the_samples_have_the_settings_of_the_present_level() {
 
 #[test]
 fn each_level_keeps_the_bytes_of_its_objects() {
-    for level in FIRST_LEVEL..=LEVEL {
-        let path = format!("{}/tests/levels/{level}.txt", env!("CARGO_MANIFEST_DIR"));
+    for level in OLDEST_LEVEL..=LEVEL {
+        let path = path_of(level);
         if level == LEVEL && std::env::var_os("SHOAL_BLESS").is_some() {
             std::fs::write(&path, encoded(level)).unwrap();
         }
@@ -439,11 +444,12 @@ fn each_level_keeps_the_bytes_of_its_objects() {
     }
 }
 
-/// The samples of the released levels have no container.
 #[test]
-fn lower_levels_drop_the_time_of_a_health_check() {
-    let mut task = Task::default();
-    task.status.container.get_or_insert_default().check_time = Some(Duration::ZERO);
-    task.restrict(LEVEL - 1);
-    assert_eq!(task.status.container, Some(Default::default()));
+fn the_objects_of_earlier_levels_lose_no_field() {
+    for level in FIRST_LEVEL..OLDEST_LEVEL {
+        for line in std::fs::read_to_string(path_of(level)).unwrap().lines() {
+            let object: Object = codec::decode(&unescaped(line)).unwrap();
+            assert_eq!(codec::encode(&object).escape_ascii().to_string(), line);
+        }
+    }
 }

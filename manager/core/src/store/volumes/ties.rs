@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Availability, ContainerSpec, Mount, ServiceSpec, VolumeAffinity};
 use shoal_proto::template::Values;
@@ -53,14 +52,13 @@ pub(crate) fn attracts(volume: &Volume) -> bool {
 }
 
 impl Store {
-    /// Returns the affinity of single replicas and jobs that name none; `None` while the cluster knows no volumes.
-    pub fn default_volume_affinity(&self) -> Option<VolumeAffinity> {
-        let cluster = self.cluster().filter(|_| self.allows(Feature::Volumes))?;
-        Some(match cluster.spec.default_volume_affinity {
-            Some(chosen) => chosen,
-            None if Feature::Volumes.is_in(cluster.first_level) => VolumeAffinity::Follow,
-            None => VolumeAffinity::Preferred,
-        })
+    /// Returns the affinity of single replicas and jobs that name none. An upgrade from below level 4 changes none.
+    pub fn default_volume_affinity(&self) -> VolumeAffinity {
+        let of_cluster = self.cluster().and_then(|cluster| {
+            let founded = (cluster.first_level >= 4).then_some(VolumeAffinity::Follow);
+            cluster.spec.default_volume_affinity.or(founded)
+        });
+        of_cluster.unwrap_or(VolumeAffinity::Preferred)
     }
 
     /// Returns the affinity of a service's new tasks, with the cluster's default.
@@ -77,18 +75,17 @@ impl Store {
 
     fn affinity_with(&self, spec: &ServiceSpec, container: &ContainerSpec) -> VolumeAffinity {
         let is_single = spec.is_single() && container.named_volumes().next().is_some();
-        match self.default_volume_affinity().filter(|_| is_single) {
-            Some(default) => spec.volume_affinity.unwrap_or(default),
-            None => spec.affinity_of(container),
+        match is_single {
+            true => spec
+                .volume_affinity
+                .unwrap_or(self.default_volume_affinity()),
+            false => spec.affinity_of(container),
         }
     }
 
-    /// Returns how firmly data ties a task to a node, at any level of the cluster; `None` if any node will do.
+    /// Returns how firmly data ties a task to a node; `None` if any node will do.
     pub fn tie_of(&self, task: &Task) -> Option<VolumeAffinity> {
         task.spec.container.named_volumes().next()?;
-        if let Some((_, affinity)) = self.home_of(task) {
-            return Some(affinity);
-        }
         let ties = self.ties(task);
         (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.affinity)
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -15,6 +14,7 @@ use super::ties::names_plugin;
 use crate::store::Store;
 use crate::store::fate::{has_run, may_have_written};
 use crate::store::kinds::Kind;
+use crate::store::migrate::since;
 
 /// Number of users from which a volume drops those of removed services, and takes no further slots of a job.
 const MANY_USERS: usize = 64;
@@ -252,7 +252,7 @@ impl Store {
             .map(|earlier| &earlier.spec)
             .chain(previous.map(|spec| &spec.task));
         let mut pairs = specs.flat_map(|spec| spec.container.displaced_by(&task.spec.container));
-        self.allows(Feature::SoundBackups)
+        self.level() >= since::DISPLACED_VOLUMES
             && volume.storage != Storage::Shared
             && pairs.any(|[old, _]| self.leads_to(task, old, volume))
     }
@@ -294,7 +294,7 @@ impl Store {
 
     /// Only the status of a task tells the storage of a volume that no node reports.
     pub(in crate::store) fn note_shared(&mut self, now: Timestamp, task: &Task) {
-        // Older nodes tell only whether all volumes are shared.
+        // Statuses of level 3 tell only whether all volumes are shared.
         let shared = task.status.shared_mounts;
         let is_shared = |position| shared.is_empty() || shared.contains(position);
         for (mut volume, _) in self.entries_of(task) {

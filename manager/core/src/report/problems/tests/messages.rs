@@ -281,17 +281,6 @@ fn a_heartbeat_comes_each_minute_and_gets_no_messages() {
     assert_eq!(pause(&mut world), 60);
 }
 
-#[test]
-fn level_3_has_the_list_but_stores_nothing() {
-    let mut world = World::with_level(1, 3);
-    world.lose(1);
-    let present = world.find_problems();
-    assert_eq!(present.len(), 1);
-    let request = ControlRequest::Problems(ProblemRequest::Observe(present));
-    assert!(world.request(request).is_err());
-    assert_eq!(world.store.problem_records().count(), 0);
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 16,
@@ -319,28 +308,5 @@ proptest! {
                 prop_assert_eq!(is_open(&world, node), is_full);
             }
         }
-    }
-}
-
-#[test]
-fn a_kind_that_older_managers_cannot_decode_is_muted_only_at_level_5() {
-    for (level, kind, is_accepted) in [
-        (4, Kind::Replicas, true),
-        (4, Kind::Requests, false),
-        (5, Kind::Requests, true),
-    ] {
-        let mut world = World::with_level(1, level);
-        let problem = Problem {
-            kind,
-            name: "web".into(),
-            ..Problem::default()
-        };
-        let until = world.now.after(Duration::from_secs(60));
-        let mute = ControlRequest::Problems(ProblemRequest::Mute { problem, until });
-        assert_eq!(
-            world.request(mute).is_ok(),
-            is_accepted,
-            "{kind:?} at {level}"
-        );
     }
 }

@@ -84,10 +84,6 @@ fn break_cluster(world: &mut World, kind: Kind) {
         }
         Kind::AccessClosed => sicken(world, kind),
         Kind::RoutesUnserved => report(world, |host| host.proxy_error = "taken".into()),
-        Kind::MeshUnserved => {
-            publish(world, 300);
-            world.change_node(1, |node| node.description.as_mut().unwrap().level = 3);
-        }
         Kind::Encryption => {
             world.add_node(2);
             world.change_node(2, |node| {

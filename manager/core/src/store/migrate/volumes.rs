@@ -11,7 +11,7 @@ use crate::store::fate::has_run;
 use crate::store::{Home, Store};
 
 impl Store {
-    pub(in crate::store) fn migrate_homes(&mut self, now: Timestamp) {
+    pub(super) fn migrate_homes(&mut self, now: Timestamp) {
         for ((id, slot), home) in std::mem::take(&mut self.homes) {
             let Some(service) = self.service(id).cloned() else {
                 continue;

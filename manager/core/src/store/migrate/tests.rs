@@ -1,12 +1,15 @@
-//! Tests of the fields that release 485eb5d does not know.
+//! Tests of the rise from earlier levels.
 
-use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Node, NodeDescription, Recovery, UpdateStatus};
+use std::sync::Arc;
+
+use shoal_proto::extension::{HOLD_LEVEL, UPDATE_CANARY, backups, host};
+use shoal_proto::id::NodeId;
+use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL, TooOld};
+use shoal_proto::object::{Cluster, Node, NodeDescription};
 use shoal_proto::spec::RegistryAuth;
-use shoal_proto::time::Timestamp;
 
 use super::*;
-use crate::store::change::ServicePatch;
+use crate::store::change::{Change, Expect, NodePatch};
 use crate::store::tests::{apply, service};
 
 /// A node with a container runtime of its own and a service with credentials, as release 485eb5d and this one
@@ -77,85 +80,6 @@ fn fields_that_older_managers_drop_do_not_decide_about_versions() {
 }
 
 #[test]
-fn entries_have_only_the_fields_of_the_level() {
-    let description = NodeDescription {
-        exchanges_images: true,
-        level: LEVEL,
-        ..NodeDescription::default()
-    };
-    let status = UpdateStatus {
-        rollback_reason: "a task failed".into(),
-        ..UpdateStatus::default()
-    };
-    let cluster = Cluster {
-        removed_nodes: [(NodeId::from_bits(9), Timestamp::MAX)].into(),
-        recovery: Some(Recovery::default()),
-        ..Cluster::default()
-    };
-    let changes = vec![
-        Change::put(cluster),
-        Change::put(Node {
-            description: Some(description.clone()),
-            ..Node::default()
-        }),
-        Change::put(Service {
-            update_status: Some(status.clone()),
-            image_since: Timestamp::from_seconds(2),
-            previous_image_since: Timestamp::from_seconds(1),
-            ..service(2, "web")
-        }),
-        Change::Node {
-            id: NodeId::from_bits(1),
-            patch: Box::new(NodePatch {
-                description: Some(description),
-                ..NodePatch::default()
-            }),
-            expect: Expect::Any,
-        },
-        Change::Service {
-            id: ServiceId::from_bits(2),
-            patch: Box::new(ServicePatch {
-                update_status: Some(status),
-                ..ServicePatch::default()
-            }),
-            expect: Expect::Any,
-        },
-    ];
-    let names = [
-        "recovery",
-        "exchanges_images",
-        "level",
-        "rollback_reason",
-        "image_since",
-        "previous_image_since",
-    ];
-    let written = |store: &Store, mut changes: Vec<Change>| {
-        restrict(store, &mut changes);
-        let entry = String::from_utf8_lossy(&shoal_proto::codec::encode(&changes)).into_owned();
-        names
-            .into_iter()
-            .filter(|name| entry.contains(name))
-            .count()
-    };
-
-    let mut store = Store::new();
-    apply(&mut store, &objects(false)).expect("new objects");
-    assert_eq!(written(&store, changes.clone()), 0);
-
-    let mut first = store.clone();
-    let mut removal = changes[..1].to_vec();
-    restrict(&first, &mut removal);
-    apply(&mut first, &removal).expect("a removal");
-    let cluster = first.cluster().expect("the cluster");
-    assert!(cluster.has_removed(NodeId::from_bits(9)));
-
-    let raising = raise(&store, LEVEL);
-    assert_eq!(written(&store, raising.clone()), 1, "the level itself");
-    apply(&mut store, &raising).expect("a higher level");
-    assert_eq!(written(&store, changes), names.len());
-}
-
-#[test]
 fn a_higher_level_makes_all_stores_equal() {
     let mut leader = Store::new();
     let mut other = Store::new();
@@ -176,4 +100,57 @@ fn a_higher_level_makes_all_stores_equal() {
     let lower = Change::put(Cluster::default());
     apply(&mut leader, &[lower]).expect("a new spec");
     assert_eq!(leader.level(), LEVEL);
+}
+
+fn store_at(level: u32, labels: &[(&str, &str)]) -> Store {
+    let mut cluster = Cluster {
+        level,
+        ..Cluster::default()
+    };
+    let mut web = service(2, "web");
+    for (label, value) in labels {
+        cluster.spec.labels.insert((*label).into(), (*value).into());
+        web.spec.labels.insert((*label).into(), (*value).into());
+    }
+    let mut store = Store::new();
+    apply(&mut store, &[Change::create(cluster), Change::create(web)]).expect("new objects");
+    store
+}
+
+#[test]
+fn a_label_takes_effect_only_if_it_is_harmless_or_its_writer_knew_it() {
+    for (label, value, level, is_renamed) in [
+        (UPDATE_CANARY, "1", 2, false),
+        (host::PRIVILEGED, "true", 2, true),
+        (host::PRIVILEGED, "true", 3, false),
+        (backups::BACKUP_COMMAND, "dump", 3, true),
+        (backups::BACKUP_COMMAND, "dump", 4, false),
+    ] {
+        let mut store = store_at(level, &[(label, value)]);
+        let rise = raise(&store, LEVEL);
+        apply(&mut store, &rise).expect("a higher level");
+
+        let mut spec = store
+            .service_by_name("web")
+            .expect("the service")
+            .spec
+            .clone();
+        let renamed = spec.labels.contains_key(&format!("ignored.{label}"));
+        spec.labels.clear();
+        let has_effect = spec != service(2, "web").spec;
+        assert_eq!(
+            (renamed, has_effect),
+            (is_renamed, !is_renamed),
+            "{label} of level {level}"
+        );
+    }
+}
+
+#[test]
+fn only_the_level_of_the_previous_release_is_usable_without_a_rise() {
+    let held = [(HOLD_LEVEL, "true")];
+    assert_eq!(Store::new().check_level(), Ok(()));
+    assert_eq!(store_at(OLDEST_LEVEL, &held).check_level(), Ok(()));
+    assert_eq!(store_at(4, &[]).check_level(), Err(TooOld::Cluster(4)));
+    assert_eq!(store_at(4, &held).check_level(), Err(TooOld::Held(4)));
 }

@@ -9,26 +9,26 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::Feature;
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::task_state::TaskState;
 
+use super::since;
 use crate::store::Store;
 use crate::store::fate::has_run;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Home {
-    pub node: NodeId,
+pub(in crate::store) struct Home {
+    pub(super) node: NodeId,
     /// Users need the name after the node was removed, too.
-    pub node_name: Arc<str>,
+    pub(super) node_name: Arc<str>,
     /// Version of the store at which scaling removed the slot; `None` while the slot exists.
-    pub vacated: Option<u64>,
+    pub(super) vacated: Option<u64>,
 }
 
 impl Store {
     /// Returns the home to which a task has to return, and how firmly; `None` if any node will do.
-    pub fn home_of(&self, task: &Task) -> Option<(&Home, VolumeAffinity)> {
+    fn home_of(&self, task: &Task) -> Option<(&Home, VolumeAffinity)> {
         let home = self.homes.get(&(task.service_id, task.slot))?;
         let affinity = self
             .service(task.service_id)?
@@ -38,14 +38,14 @@ impl Store {
     }
 
     /// Returns the homes of a service with the numbers of their slots.
-    pub fn homes_of_service(&self, id: ServiceId) -> impl Iterator<Item = (u64, &Home)> {
+    pub(super) fn homes_of_service(&self, id: ServiceId) -> impl Iterator<Item = (u64, &Home)> {
         let homes = self.homes.range((id, 0)..=(id, u64::MAX));
         homes.map(|((_, slot), home)| (*slot, home))
     }
 
     /// Updates the home for a changed task, and marks a task that is placed away from home.
     pub(in crate::store) fn track_home(&mut self, before: Option<&Task>, after: &mut Task) {
-        if !after.spec.container.has_local_volumes() || !self.allows(Feature::VolumeAffinity) {
+        if !after.spec.container.has_local_volumes() || self.level() < since::HOMES {
             return;
         }
 
@@ -92,7 +92,7 @@ impl Store {
     }
 
     /// Takes the first homes from the tasks of a cluster whose level has just risen.
-    pub(in crate::store) fn find_homes(&mut self) {
+    pub(super) fn find_homes(&mut self) {
         let tasks = self
             .tasks()
             .filter(|task| has_run(task) && task.spec.container.has_local_volumes());

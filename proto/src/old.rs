@@ -1,4 +1,0 @@
-//! The formats and rules that only older releases need.
-
-pub mod packed;
-pub mod settings;
