@@ -1,4 +1,4 @@
-//! Upgrades a cluster of an old release node by node while clients use it, and returns a manager to that
+//! Upgrades a cluster of the previous release node by node while clients use it, and returns a manager to that
 //! release on the way.
 //!
 //! `SHOAL_RELEASED` is the path of the old release's program. `tests/run upgrade PROGRAM` sets it.
@@ -24,6 +24,8 @@ use shoal_tests::wait::{pause, until};
 use crate::service::{PAGE, converged};
 use crate::survive::leader;
 
+/// The level of the previous release.
+const OLD_LEVEL: u32 = LEVEL - 1;
 const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 /// Time limit for the answer of a published port. It allows for a busy machine.
@@ -64,6 +66,11 @@ impl Cluster {
     fn up(name: &str) -> anyhow::Result<Self> {
         let released = released()?;
         let lab = Lab::up_with(name, 3, 2, &["--program", &released])?;
+        let level = &lab.get("m1", "/info")?["Swarm"]["Level"];
+        ensure!(
+            *level == OLD_LEVEL,
+            "{released} is not the previous release: its level is {level}"
+        );
         lab.load_image(&HOSTS)?;
         Ok(Self {
             lab,
@@ -249,7 +256,6 @@ fn watch_slots(cluster: &Cluster) -> anyhow::Result<()> {
 fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     let new = binary();
     let old = &cluster.released;
-    let old_level = level_of(&cluster.lab)?;
     let first = cluster.leader()?;
     let others: Vec<&str> = MANAGERS.into_iter().filter(|host| *host != first).collect();
     cluster.install("w1", &new)?;
@@ -257,8 +263,8 @@ fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     has_levels(
         &cluster.lab,
         others[0],
-        old_level,
-        &[(others[0], LEVEL), (first, old_level)],
+        OLD_LEVEL,
+        &[(others[0], LEVEL), (first, OLD_LEVEL)],
     )?;
     cluster.accepts_all_requests("old-leader")?;
 
@@ -281,7 +287,7 @@ fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     for host in [second, first] {
         cluster.install(host, &new)?;
     }
-    let nodes = HOSTS.map(|host| (host, if host == "w2" { old_level } else { LEVEL }));
+    let nodes = HOSTS.map(|host| (host, if host == "w2" { OLD_LEVEL } else { LEVEL }));
     for host in MANAGERS {
         has_levels(&cluster.lab, host, LEVEL, &nodes)?;
     }
@@ -308,7 +314,7 @@ fn upgrade_under_load(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     })
 }
 
-fn finish<T>(thread: ScopedJoinHandle<'_, anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(crate) fn finish<T>(thread: ScopedJoinHandle<'_, anyhow::Result<T>>) -> anyhow::Result<T> {
     thread.join().unwrap_or_else(|_| bail!("a client panicked"))
 }
 
@@ -408,7 +414,6 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
         )?;
         converged(lab, "m1", name, "5/5")
     };
-    let old_level = level_of(lab)?;
     lab.ok("m1", "network create -d overlay app")?;
     serve("old")?;
     lab.own_cli("m1", "swarm update --hold-level")?.ok()?;
@@ -416,7 +421,7 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
     install(&HOSTS, &binary())?;
     serve("new")?;
     lab.ok("w1", &format!("run -d --init {} sleep 1000", image::NAME))?;
-    has_levels(lab, "m1", old_level, &MANAGERS.map(|host| (host, LEVEL)))?;
+    has_levels(lab, "m1", OLD_LEVEL, &MANAGERS.map(|host| (host, LEVEL)))?;
     ensure!(
         lab.own_cli("m1", "info")?
             .ok()?
@@ -437,15 +442,9 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
 
     install(&MANAGERS, &binary())?;
     lab.own_cli("m2", "swarm update --hold-level=false")?.ok()?;
-    has_levels(lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", old_level)])?;
+    has_levels(lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", OLD_LEVEL)])?;
     assert_eq!(starts(&cluster)?, after);
     cluster.lab.down()
-}
-
-/// Returns the level of the cluster. Release 485eb5d shows none.
-fn level_of(lab: &Lab) -> anyhow::Result<u32> {
-    let info = lab.get("m1", "/info")?;
-    Ok(info["Swarm"]["Level"].as_u64().unwrap_or(1).try_into()?)
 }
 
 /// Waits until a manager shows this level of the cluster, and these levels of nodes.
@@ -498,19 +497,15 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
         lab.shoal(&["start", "m1"])?.ok()
     };
     let kill = || lab.shoal(&["kill", "m1", "-9"])?.ok();
-    let old_level = level_of(&lab)?;
     lab.ok("m1", "config create kept /etc/hostname")?;
     kill()?;
     start(&binary())?;
-    has_levels(&lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", old_level)])?;
+    has_levels(&lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", OLD_LEVEL)])?;
 
     kill()?;
     let folder = format!("{}/m1/data/cluster", lab.dir());
     let before = checksums(&folder)?;
     start(&released)?;
-    if old_level == LEVEL {
-        return stays_a_manager(lab);
-    }
     let said = lab.ok("m1", "info --format {{.Swarm.Error}}")?;
     ensure!(said.contains("a newer release"), "{said}");
     lab.docker("m1", &["swarm", "init"])?.refused()?;
@@ -550,19 +545,8 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
     lab.down()
 }
 
-/// An old release of the same level opens the manager's folder, and can be promoted.
-fn stays_a_manager(lab: Lab) -> anyhow::Result<()> {
-    until(30, "w1 is promoted", || {
-        lab.ok("m1", "node promote w1").map(drop)
-    })?;
-    until(60, "w1 has the store", || {
-        ensure!(lab.ok("w1", "config ls --format {{.Name}}")? == "kept");
-        Ok(())
-    })?;
-    lab.down()
-}
-
 /// Returns the program of the old release.
 fn released() -> anyhow::Result<String> {
-    std::env::var("SHOAL_RELEASED").context("SHOAL_RELEASED does not name an old release's program")
+    std::env::var("SHOAL_RELEASED")
+        .context("SHOAL_RELEASED names no program of the previous release")
 }

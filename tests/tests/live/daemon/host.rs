@@ -12,7 +12,7 @@ use shoal_tests::wait::until;
 /// Network namespace for the daemons of a test and the folder for their files. Both are removed
 /// when the value is dropped.
 pub(super) struct Host {
-    name: String,
+    pub(super) name: String,
     pub(super) folder: PathBuf,
 }
 

@@ -1,4 +1,4 @@
-//! Opens the data of earlier releases (`tests/released`), and refuses the data of later ones.
+//! Opens the data of earlier releases (`tests/released`). Refuses the data of later ones, and an old level that is held.
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -16,13 +16,41 @@ const BASE_LAYER: &str = "aa3ad94fdc7cdc45867d2d9bb0ff5ad746e8e96dff77e8c6819bed
 
 /// Gives the daemon `a` the files of a sample, and the host the address in these files.
 fn unpack(host: &Host, sample: &str) -> anyhow::Result<()> {
-    host.run(&["ip", "address", "add", "10.77.0.1/24", "dev", "lo"])?
-        .ok()?;
-    std::fs::create_dir_all(host.path("a"))?;
+    ip(host, "address add 10.77.0.1/24 dev lo")?;
+    extract(host, sample, &[])
+}
+
+/// Gives the daemon `a` the files of a sample. `selection` has further arguments for tar.
+fn extract(host: &Host, sample: &str, selection: &[&str]) -> anyhow::Result<()> {
+    let folder = host.path("a");
+    std::fs::create_dir_all(&folder)?;
     let archive = format!("{SAMPLES}/{sample}.tar.gz");
-    run("tar", &["-xzf", &archive, "-C", &host.path("a")])?
-        .ok()
-        .map(drop)
+    let words = [&["-xzf", &archive, "-C", &folder], selection].concat();
+    run("tar", &words)?.ok().map(drop)
+}
+
+fn ip(host: &Host, line: &str) -> anyhow::Result<()> {
+    let words = Vec::from_iter(["ip"].into_iter().chain(line.split(' ')));
+    host.run(&words)?.ok().map(drop)
+}
+
+/// Connects the hosts, and gives them the addresses from 10.77.0.1 on.
+fn connect(hosts: &[Host]) -> anyhow::Result<()> {
+    let (first, others) = hosts.split_first().context("no host")?;
+    ip(first, "link add eth0 type bridge")?;
+    for (index, other) in others.iter().enumerate() {
+        let peer = format!("peer name eth0 netns {}", other.name);
+        ip(
+            first,
+            &format!("link add cable{index} up master eth0 type veth {peer}"),
+        )?;
+    }
+
+    for (host, number) in hosts.iter().zip(1..) {
+        ip(host, &format!("address add 10.77.0.{number}/24 dev eth0"))?;
+        ip(host, "link set eth0 up")?;
+    }
+    Ok(())
 }
 
 /// Runs a command of Shoal's client. `line` is split at spaces.
@@ -54,6 +82,28 @@ fn get(host: &Host, path: &str) -> anyhow::Result<Value> {
         &["-fsS", "--unix-socket", &host.path("a.sock"), &url],
     )?;
     Ok(serde_json::from_str(&answer.ok()?)?)
+}
+
+/// Compares the cluster with the answers of the release that wrote the sample, which are in its `api.json`.
+fn has_former_objects(host: &Host) -> anyhow::Result<()> {
+    let before: Value = serde_json::from_slice(&std::fs::read(host.path("a/api.json"))?)?;
+    let cluster = get(host, "/swarm")?;
+    for field in ["ID", "Spec", "JoinTokens"] {
+        ensure!(cluster[field] == before["/swarm"][field], "{cluster}");
+    }
+
+    for path in ["/services", "/secrets", "/configs", "/nodes"] {
+        let list = get(host, path)?;
+        let list = list.as_array().context("no list")?;
+        for old in before[path].as_array().context("no list")? {
+            let new = list.iter().find(|new| new["ID"] == old["ID"]);
+            let new = new.with_context(|| format!("{old} is lost"))?;
+            // A service that is in an update may be rolled back, because its containers are gone.
+            let specs = [&old["Spec"], &old["PreviousSpec"]];
+            ensure!(specs.contains(&&new["Spec"]), "{old} is now {new}");
+        }
+    }
+    Ok(())
 }
 
 /// Stops the daemon without the wait for containers that ignore SIGTERM.
@@ -106,28 +156,10 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
         daemon.ok(&["tag", image::NAME, "bb:latest"])?;
         daemon.stop()?;
         unpack(&host, sample)?;
-        let before: Value = serde_json::from_slice(&std::fs::read(host.path("a/api.json"))?)?;
 
         let daemon = host.start("a", &[])?;
         shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
-        let cluster = get(&host, "/swarm")?;
-        for field in ["ID", "Spec", "JoinTokens"] {
-            ensure!(cluster[field] == before["/swarm"][field], "{cluster}");
-        }
-        for path in ["/services", "/secrets", "/configs", "/nodes"] {
-            let list = get(&host, path)?;
-            let list = list.as_array().context("no list")?;
-            for old in before[path].as_array().context("no list")? {
-                let new = list.iter().find(|new| new["ID"] == old["ID"]);
-                let new = new.with_context(|| format!("{sample} lost {old}"))?;
-                // One service is in an update, which may be rolled back because its containers are gone.
-                let specs = [&old["Spec"], &old["PreviousSpec"]];
-                ensure!(
-                    specs.contains(&&new["Spec"]),
-                    "{sample}: {old} is now {new}"
-                );
-            }
-        }
+        has_former_objects(&host).context(sample)?;
         finish(daemon, &host)?;
     }
     Ok(())
@@ -201,6 +233,126 @@ fn a_manager_of_the_fourth_release_keeps_its_targets_routes_and_receivers() -> a
         let found = get(&host, path)?;
         ensure!(found.pointer(field) == Some(&expected.into()), "{found}");
     }
+    finish(daemon, &host)
+}
+
+#[test]
+fn three_managers_of_the_fourth_release_are_upgraded_at_once() -> anyhow::Result<()> {
+    let members = ["m1", "m2", "m3"];
+    let mut hosts = Vec::new();
+    for member in members {
+        let host = Host::new(&format!("together-{member}"))?;
+        let daemon = host.start("a", &[])?;
+        daemon.load_image()?;
+        daemon.stop()?;
+        let selection = ["--strip-components=1", member];
+        extract(&host, "67dc580/three-managers", &selection)?;
+        hosts.push(host);
+    }
+    connect(&hosts)?;
+
+    let daemons = std::thread::scope(|scope| {
+        let starts = Vec::from_iter(
+            hosts
+                .iter()
+                .map(|host| scope.spawn(|| host.start("a", &[]))),
+        );
+        anyhow::Result::<Vec<_>>::from_iter(starts.into_iter().map(crate::upgrade::finish))
+    })?;
+
+    let levels = vec![format!("Ready={LEVEL}"); hosts.len()].join("\n");
+    for (daemon, host) in daemons.iter().zip(&hosts) {
+        for (line, expected) in [
+            ("info", &format!("Level: {LEVEL}")[..]),
+            ("node ls --format {{.Status}}={{.Level}}", &levels),
+            ("network inspect app", "10.99.0.0/24"),
+            ("volume ls --cluster", "rows"),
+            ("ps --format {{.Names}}", "web."),
+        ] {
+            shows(daemon, line, expected)?;
+        }
+        has_former_objects(host).with_context(|| daemon.log())?;
+
+        let task = shoal(daemon, "ps -q --filter name=web.")?;
+        let files = format!("exec {task} cat /run/secrets/word /page");
+        shows(daemon, &files, "secret-textconfig text")?;
+    }
+
+    // Each manager takes a write, and the others learn of it.
+    for (writer, member) in daemons.iter().zip(members) {
+        let name = format!("from-{member}");
+        shoal(writer, &format!("config create {name} /etc/passwd"))?;
+        for reader in &daemons {
+            shows(reader, "config ls", &name)?;
+        }
+    }
+
+    shoal(&daemons[0], "service rm web db")?;
+    for daemon in &daemons {
+        until(30, "the tasks are removed", || {
+            ensure!(daemon.line("ps -aq")?.is_empty());
+            Ok(())
+        })?;
+    }
+    daemons.into_iter().try_for_each(Daemon::stop)
+}
+
+#[test]
+fn a_held_level_of_the_fourth_release_is_refused_and_stays_unchanged() -> anyhow::Result<()> {
+    let host = Host::new("held")?;
+    let refusal = "finish the upgrade with Shoal 0.5";
+    unpack(&host, "67dc580/manager-held")?;
+    let before = checksums(&host.path("a/data/cluster"))?;
+
+    let daemon = host.start("a", &[])?;
+    shows(&daemon, "info -f {{.Swarm.Error}}", refusal)?;
+    for line in ["node ls", "config ls", "config create new /etc/passwd"] {
+        let said = daemon.docker(&Vec::from_iter(line.split(' ')))?.refused()?;
+        ensure!(said.contains(refusal), "{line}: {said}");
+    }
+
+    // The engine runs without the cluster.
+    daemon.load_image()?;
+    daemon.line("run --rm IMAGE true")?;
+    daemon.stop()?;
+    assert_eq!(checksums(&host.path("a/data/cluster"))?, before);
+    Ok(())
+}
+
+#[test]
+fn a_manager_of_the_fifth_release_keeps_its_guards_notes_and_ports() -> anyhow::Result<()> {
+    let host = Host::new("fifth")?;
+    unpack(&host, "51a22a6/manager")?;
+
+    let daemon = host.start("a", &[])?;
+    shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
+    let history = "/shoal/v1/stacks/shop/history";
+    for (path, field, expected) in [
+        (history, "/0/ChangeMessage", "open the office"),
+        (history, "/0/ClaimedAuthor", "ann@laptop"),
+        ("/shoal/v1/routes", "/Routes/0/Host", "dash.test"),
+        ("/swarm", "/Spec/Labels/shoal.store-secrets", "all"),
+        (
+            "/services/shop_office",
+            "/Spec/Labels/shoal.route-failure-share",
+            "25%",
+        ),
+    ] {
+        let found = get(&host, path)?;
+        ensure!(found.pointer(field) == Some(&expected.into()), "{found}");
+    }
+    shows(&daemon, "user ls", "viewer")?;
+
+    until(30, "the stored ports are served", || {
+        let listeners = host.run(&["ss", "-ltn"])?.ok()?;
+        ensure!(listeners.contains(":2376 "), "{listeners}");
+
+        let curl = "curl -ski -m 5 --noproxy * --connect-to ::10.77.0.1: https://office.test";
+        let answer = host.run(&Vec::from_iter(curl.split(' ')))?.ok()?;
+        ensure!(answer.contains(" 401"), "no password is needed: {answer}");
+        Ok(())
+    })
+    .with_context(|| daemon.log())?;
     finish(daemon, &host)
 }
 

@@ -9,6 +9,7 @@ use shoal_tests::image;
 use shoal_tests::machines::{Machines, RELEASED, TESTED};
 use shoal_tests::wait::{pause, until};
 
+use super::OLD_LEVEL;
 use crate::machines::{containers, releases};
 use crate::service::PAGE;
 
@@ -17,8 +18,7 @@ const LOGINS: &str = "--login m1=m1 --login m2=ada@m2 --login m3=m3 --login m4=m
 /// Starts a locked cluster of the old release, whose nodes know no logins.
 fn old_cluster() -> anyhow::Result<Machines> {
     let machines = Machines::up("upgrade-command", 4)?;
-    let installer = format!(r#"[ "$1" != machine-step ] || exec {TESTED} "$@""#);
-    let old = machines.release_around("old", &installer, RELEASED)?;
+    let old = machines.release_around("old", "", RELEASED)?;
     machines.ok(&format!("machine add --release {old} m1 m2 m3 m4"))?;
     for host in &machines.names {
         machines.ok(&format!("node update --label-rm shoal.login {host}"))?;
@@ -39,7 +39,6 @@ fn level(machines: &Machines) -> anyhow::Result<u32> {
 fn upgrade_twice(machines: &Machines) -> anyhow::Result<()> {
     let new = machines.release_around("new", "", TESTED)?;
     let upgrade = format!("swarm upgrade --monitor 2s {new}");
-    let old_level = level(machines)?;
     let refusal = machines.shoal(&upgrade)?.refused()?;
     ensure!(refusal.contains("--login m4=USER@HOST"), "{refusal}");
 
@@ -59,7 +58,7 @@ fn upgrade_twice(machines: &Machines) -> anyhow::Result<()> {
     ensure!(added.code == 0 && added.err.contains(warning), "{added:?}");
     machines.ok(&upgrade)?;
     assert_eq!(releases(machines)?, ["new"; 4]);
-    assert_eq!(level(machines)?, old_level);
+    assert_eq!(level(machines)?, OLD_LEVEL);
     machines
         .on("m1", "test -s /var/backups/shoal/before-upgrade.backup")?
         .ok()?;

@@ -102,7 +102,6 @@ impl Plane {
                 .await?;
         }
 
-        // Release 0.2 reads the tasks of each listed service, so frequent lists of all would slow it down.
         for name in &names {
             while self.api.running(name).await? != replicas {
                 ensure!(begin.elapsed() < PATIENCE, "{name} does not converge");
