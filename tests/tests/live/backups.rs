@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use shoal_tests::backups::PASSWORD;
 use shoal_tests::command::{Process, command, run};
 use shoal_tests::lab::{Lab, binary};
-use shoal_tests::mounts::with_own_mounts;
+use shoal_tests::mounts::{mount_point, with_own_mounts};
 use shoal_tests::servers::backup_tool;
 use shoal_tests::users::{LISTENER, User};
 use shoal_tests::wait::until;
@@ -242,20 +242,28 @@ fn a_schedule_saves_the_output_of_a_command_and_its_failure_is_a_problem() -> an
     lab.down()
 }
 
+/// Runs a test with a file system of this size at its [`mount_point`].
+fn with_small_disk(size: &str, body: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let prepare = format!(r#"mount -t tmpfs -o size={size} none "$SHOAL_TEST_MOUNT_POINT""#);
+    with_own_mounts(&prepare, body)
+}
+
 #[test]
 fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
-    with_own_mounts("mount -t tmpfs -o size=1m none /mnt", || {
+    with_small_disk("1m", || {
+        let disk = mount_point()?;
         let lab = Lab::up("backup-last-upload", 1, 1)?;
         // With one connection, the second of a small backup's two uploads always waits for the first.
         let flags = lab.prepare_backups()? + " --option local.connections=1 --password-saved";
-        let add = format!("backup target add {flags} --without-state --node w1 shelf /mnt/shelf");
+        let add = format!("backup target add {flags} --without-state --node w1 shelf {disk}/shelf");
         shoal(&lab, &add)?;
         start_shop(&lab, "-l shoal.backup=shelf")?;
         shoal(&lab, "backup run shop_db")?;
 
         // Only the lock has room.
-        let fill = "cat /dev/zero >/mnt/filler; truncate -s -$(getconf PAGESIZE) /mnt/filler";
-        run("sh", &["-c", fill])?.ok()?;
+        let fill = r#"cat /dev/zero >"$0"; truncate -s -$(getconf PAGESIZE) "$0""#;
+        let filler = format!("{disk}/filler");
+        run("sh", &["-c", fill, &filler])?.ok()?;
         inside(&lab, "shop_db", "echo orders >rows")?;
         let (program, socket) = (binary(), lab.socket("m1"));
         let words = ["60", &program, "-H", &socket, "backup", "run", "shop_db"];
@@ -263,11 +271,12 @@ fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
         ensure!(ended.code == 1, "{ended:?}");
         contains(&(ended.err + &ended.out), &["no space left on device"])?;
         until(30, "the problem is told, and no lock is left", || {
-            ensure!(fs::read_dir("/mnt/shelf/locks")?.next().is_none());
+            let mut locks = fs::read_dir(format!("{disk}/shelf/locks"))?;
+            ensure!(locks.next().is_none());
             contains(&lab.own_cli("m1", "problems")?.out, &["backup:shop_db"])
         })?;
 
-        fs::remove_file("/mnt/filler")?;
+        fs::remove_file(filler)?;
         shoal(&lab, "backup run shop_db")?;
         lab.down()
     })
@@ -275,10 +284,11 @@ fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
 
 #[test]
 fn a_wrong_password_a_full_target_and_a_killed_run_leave_the_backups_whole() -> anyhow::Result<()> {
-    with_own_mounts("mount -t tmpfs -o size=48m none /mnt", || {
+    with_small_disk("48m", || {
+        let disk = mount_point()?;
         let lab = Lab::up("backup-faults", 1, 1)?;
         let flags = lab.prepare_backups()?;
-        let add = format!("backup target add {flags} --without-state --node w1 shelf /mnt/shelf");
+        let add = format!("backup target add {flags} --without-state --node w1 shelf {disk}/shelf");
         contains(
             &refused(&lab, &add)?,
             &["away from the cluster", "no target was added"],
@@ -293,8 +303,9 @@ fn a_wrong_password_a_full_target_and_a_killed_run_leave_the_backups_whole() -> 
             &["backup-node", "both on w1"],
         )?;
 
-        fs::write("/mnt/wrong.key", "another-long-password")?;
-        let other = add.replace(&format!("{}/backup.key", lab.dir()), "/mnt/wrong.key");
+        let wrong_key = format!("{disk}/wrong.key");
+        fs::write(&wrong_key, "another-long-password")?;
+        let other = add.replace(&format!("{}/backup.key", lab.dir()), &wrong_key);
         let other = other.replace("w1 shelf", "m1 other");
         contains(&refused(&lab, &other)?, &["the password is wrong"])?;
         ensure!(shoal(&lab, "backup target ls -q")?.trim() == "shelf");

@@ -10,18 +10,21 @@ use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{now, until};
 
 /// Runs the unpacked sshd of `$1` with the keys in `$2` on the address `$3`. In its mount namespace,
-/// the socket `$4` is the default socket.
+/// the socket `$4` is the default socket. The programs get new paths, because they may lie below `/run`.
 const SSHD: &str = r#"cd "$2"
 mount --bind passwd /etc/passwd
 mount --bind shadow /etc/shadow
 mount --bind "$1/usr/lib/openssh" /usr/lib/openssh
-mkdir -p "$3/sshd" "$3/shoal" "$3/lab"
+mkdir -p "$3/sshd" "$3/shoal" "$3/lab" "$3/openssh" "$3/bin"
+touch "$3/bin/shoal"
+mount --bind shoal "$3/bin/shoal"
+mount --bind "$1" "$3/openssh"
 mount --bind "$(dirname "$4")" "$3/lab"
 ln -s "/run/lab/$(basename "$4")" "$3/shoal/shoal.sock"
 mount --rbind "$3" /run
-exec "$1/usr/sbin/sshd" -D -e -f /dev/null -h "$2/key" -o "ListenAddress=$3" -o LogLevel=error \
+exec /run/openssh/usr/sbin/sshd -D -e -f /dev/null -h "$2/key" -o "ListenAddress=$3" -o LogLevel=error \
   -o "AuthorizedKeysFile=$2/key.pub" -o AuthenticationMethods=publickey -o StrictModes=no \
-  -o "SetEnv=PATH=$2:/usr/bin:/bin""#;
+  -o "SetEnv=PATH=/run/bin:/usr/bin:/bin""#;
 
 /// A user's machine. Its folder has the configuration, and comes first in the `PATH`.
 struct Laptop<'a> {

@@ -8,8 +8,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, bail, ensure};
 use shoal_tests::command::{Process, run, run_with_input};
-use shoal_tests::lab::binary;
-use shoal_tests::machines::Machines;
+use shoal_tests::machines::{Machines, TESTED};
 use shoal_tests::wait::until;
 use shoal_tests::{image, servers};
 
@@ -93,7 +92,7 @@ impl Site {
             &format!("docker swarm join --token {token} {address}"),
         )?;
 
-        let release = site.machines.release_around("release", "", &binary())?;
+        let release = site.machines.release_around("release", "", TESTED)?;
         let ports = "--port 2378 --data-path-port 4790";
         site.machines
             .ok(&format!("machine add --release {release} {ports} m1 m2"))?;

@@ -650,19 +650,21 @@ fn the_registries_of_all_daemons_have_the_users_of_the_cluster() -> anyhow::Resu
 
 #[test]
 fn the_registry_recovers_from_a_full_disk() -> anyhow::Result<()> {
+    let mount_point = tempfile::tempdir()?;
+    let disk = mount_point.path().display();
     // The deletion of a blob writes only to the database.
     let script = format!(
-        r#"ip link set lo up; mount -t tmpfs -o size=16m small /mnt
-        {} registry --listen 127.0.0.1:5000 --data-root /mnt/registry 2>/dev/null & trap "kill $!" EXIT
+        r#"ip link set lo up; mount -t tmpfs -o size=16m small {disk}
+        {} registry --listen 127.0.0.1:5000 --data-root {disk}/registry 2>/dev/null & trap "kill $!" EXIT
         ask() {{ curl -s -o /dev/null -w '%{{http_code}}\n' --retry-connrefused "$@"; }}
         blobs=http://127.0.0.1:5000/v2/app/blobs
         digest() {{ echo sha256:$(printf $1 | sha256sum | cut -c-64); }}
         push() {{ ask -d $1 "$blobs/uploads/?digest=$(digest $1)"; }}
         ask --retry 30 --retry-delay 1 http://127.0.0.1:5000/v2/ >/dev/null
         push first
-        fallocate --dig-holes /mnt/registry/registry.redb; cat /dev/zero >/mnt/rest 2>/dev/null
+        fallocate --dig-holes {disk}/registry/registry.redb; cat /dev/zero >{disk}/rest 2>/dev/null
         ask -X DELETE $blobs/$(digest first)
-        rm /mnt/rest
+        rm {disk}/rest
         push second"#,
         binary()
     );

@@ -25,16 +25,18 @@ const SETS: [(&str, u32, u64); 3] = [
 const AGE: Duration = Duration::from_secs(62);
 
 /// Runs the unpacked sshd of `$1` with the keys in `$2` on the address `$3`. Its user and its folders exist
-/// only in its own mount namespace.
+/// only in its own mount namespace. `$1` gets a new path, because it may lie below `/run`.
 const SSHD: &str = r#"cd "$2"
 printf 'root:*:0:0::/:/bin/sh\nsshd:*:999:999::/:/bin/false\n' >passwd
 mount --bind passwd /etc/passwd
 echo 'root:*:::::::' >shadow
 mount --bind shadow /etc/shadow
 mount --bind "$1/usr/lib/openssh" /usr/lib/openssh
+mkdir openssh
+mount --bind "$1" openssh
 mount -t tmpfs none /run
 mkdir -m 755 /run/sshd
-exec "$1/usr/sbin/sshd" -D -e -f /dev/null -h "$2/key" -o "ListenAddress=$3" -o LogLevel=error \
+exec "$2/openssh/usr/sbin/sshd" -D -e -f /dev/null -h "$2/key" -o "ListenAddress=$3" -o LogLevel=error \
   -o "AuthorizedKeysFile=$2/key.pub" -o AuthenticationMethods=publickey -o StrictModes=no"#;
 
 /// Prints the time of a whole move, and that of one rsync with a flush. Both read from the page cache.

@@ -23,13 +23,19 @@ const LIMIT_S: &str = "120";
 /// Default path of dockerd's socket, which some tests use without reading `DOCKER_HOST`.
 const HOME: &str = "unix:///var/run/docker.sock";
 /// Shell script that runs in a new mount namespace, links the socket `$1` to the default path and
-/// executes the remaining arguments.
+/// runs the program `$3` with the remaining arguments for at most `$2` seconds. The socket and the
+/// program are opened first, because they may lie below `/run`.
 const AT_HOME: &str = r#"set -e
-mount --rbind /run /mnt
+exec 8<"${1%/*}" 9<"$3"
 mount -t tmpfs none /run
-ln -s "/mnt/${1#/run/}" /run/docker.sock
-shift
-exec "$@""#;
+mkdir /run/lab
+touch /run/test
+mount --no-canonicalize --bind /proc/self/fd/8 /run/lab
+mount --no-canonicalize --bind /proc/self/fd/9 /run/test
+ln -s "lab/${1##*/}" /run/docker.sock
+limit=$2
+shift 3
+exec timeout "$limit" /run/test "$@" 8<&- 9<&-"#;
 
 /// Declares a downloaded package as its own workspace. Otherwise cargo would assign the package to
 /// the workspace of this repository, which contains the folder.
@@ -146,7 +152,7 @@ impl Suite {
         let program = test.program.to_string_lossy();
         let socket = socket.trim_start_matches("unix://");
         let words = [
-            "--mount", "sh", "-c", AT_HOME, "sh", socket, "timeout", LIMIT_S, &program,
+            "--mount", "sh", "-c", AT_HOME, "sh", socket, LIMIT_S, &program,
         ];
         let mut suite = command("unshare", &words);
         suite

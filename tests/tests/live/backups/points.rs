@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use shoal_tests::command::run;
 use shoal_tests::lab::Lab;
-use shoal_tests::mounts::with_own_mounts;
+use shoal_tests::mounts::{mount_point, with_own_mounts};
 use shoal_tests::postgres::{INCONSISTENT, Postgres};
 
 use crate::volumes::shoal;
@@ -38,7 +38,8 @@ fn a_point_under_pgbench_is_consistent() -> anyhow::Result<()> {
 
 fn on_own_file_system(make: &str, body: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let prepare = format!(
-        "image=$(mktemp); truncate -s 4G $image; {make} $image; mount -o loop $image /mnt; rm $image"
+        r#"image=$(mktemp); truncate -s 4G $image; {make} $image
+        mount -o loop $image "$SHOAL_TEST_MOUNT_POINT"; rm $image"#
     );
     with_own_mounts(&prepare, body)
 }
@@ -54,7 +55,8 @@ fn in_long_runs_ten_points_on_xfs_are_consistent() -> anyhow::Result<()> {
 }
 
 fn ten_points(name: &str) -> anyhow::Result<()> {
-    let lab = Lab::up_with(name, 1, 1, &["--dir", "/mnt/lab"])?;
+    let folder = mount_point()? + "/lab";
+    let lab = Lab::up_with(name, 1, 1, &["--dir", &folder])?;
     std::fs::create_dir_all(lab.dir())?;
     let files = lab.dir();
     points_are_consistent(lab, 10)?;

@@ -134,14 +134,15 @@ fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
 
     // A full disk takes the file for the id, but not the id.
     let socket = &daemon.socket;
+    let disk = host.path("full");
     let script = format!(
-        "mount -t tmpfs -o size=4k full /mnt && head -c 4096 /dev/zero >/mnt/rest
-        exec {shoal} -H {socket} run -d --name unknown --cidfile /mnt/id {NAME} sleep 1000"
+        "mkdir {disk} && mount -t tmpfs -o size=4k full {disk} && head -c 4096 /dev/zero >{disk}/rest
+        exec {shoal} -H {socket} run -d --name unknown --cidfile {disk}/id {NAME} sleep 1000"
     );
     let refused = host
         .run(&["unshare", "-m", "sh", "-c", &script])?
         .refused()?;
-    ensure!(refused.contains("/mnt/id: No space left"), "{refused}");
+    ensure!(refused.contains("/full/id: No space left"), "{refused}");
     ensure!(daemon.ok(&["ps", "-aq"])?.is_empty(), "a container is left");
     daemon.stop()
 }

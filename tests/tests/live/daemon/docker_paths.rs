@@ -14,20 +14,24 @@ use super::host::{Daemon, Host};
 const SOCKET: &str = "/var/run/docker.sock";
 const LOGS: &str = "/var/lib/docker/containers";
 
-/// Hides the machine's Docker, and keeps new files at its paths off the machine. The folders in `/var/lib` stay that
-/// hold the programs of the test, as the home of a CI user may.
+/// Hides the machine's Docker, and keeps new files at its paths off the machine. The programs of the test may lie in
+/// the hidden folders, so they are opened before and get new paths.
 const WITHOUT_DOCKER: &str = r#"
     [ /var/run -ef /run ]
+    exec 7<"$1" 8<"$SHOAL_BINARY" 9<"${SHOAL_TRAEFIK:-/dev/null}"
+    cd /
     mount -n -t tmpfs -o mode=755 run /run
-    mkdir /run/lib
-    for folder in /var/lib/*/; do
-        case "$1 $SHOAL_BINARY $SHOAL_TRAEFIK" in *"$folder"*)
-            mkdir "/run${folder#/var}"
-            mount -n --rbind "$folder" "/run${folder#/var}"
-        esac
-    done
-    mount -n --rbind /run/lib /var/lib
-    [ ! -e /var/lib/docker ]"#;
+    mkdir /run/lib /run/programs
+    mount -n --bind /run/lib /var/lib
+
+    keep() { touch /run/programs/$2; mount -n --no-canonicalize --bind /proc/self/fd/$1 /run/programs/$2; }
+    keep 7 test
+    shift
+    set -- /run/programs/test "$@"
+    keep 8 shoal
+    SHOAL_BINARY=/run/programs/shoal
+    [ -z "$SHOAL_TRAEFIK" ] || { keep 9 traefik; SHOAL_TRAEFIK=/run/programs/traefik; }
+    exec 7<&- 8<&- 9<&-"#;
 
 #[test]
 fn dockers_paths_are_mapped_unless_they_exist() -> anyhow::Result<()> {
