@@ -546,7 +546,7 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
 }
 
 /// Returns the program of the old release.
-fn released() -> anyhow::Result<String> {
+pub(crate) fn released() -> anyhow::Result<String> {
     std::env::var("SHOAL_RELEASED")
         .context("SHOAL_RELEASED names no program of the previous release")
 }

@@ -9,9 +9,10 @@ use shoal_tests::lab::binary;
 use shoal_tests::wait::until;
 
 use super::host::{Daemon, Host};
-use crate::upgrade::checksums;
+use crate::upgrade::{checksums, released};
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
+const HELD: &str = "finish the upgrade with Shoal 0.5";
 const BASE_LAYER: &str = "aa3ad94fdc7cdc45867d2d9bb0ff5ad746e8e96dff77e8c6819bed7dce159250";
 
 /// Gives the daemon `a` the files of a sample, and the host the address in these files.
@@ -300,15 +301,14 @@ fn three_managers_of_the_fourth_release_are_upgraded_at_once() -> anyhow::Result
 #[test]
 fn a_held_level_of_the_fourth_release_is_refused_and_stays_unchanged() -> anyhow::Result<()> {
     let host = Host::new("held")?;
-    let refusal = "finish the upgrade with Shoal 0.5";
     unpack(&host, "67dc580/manager-held")?;
     let before = checksums(&host.path("a/data/cluster"))?;
 
     let daemon = host.start("a", &[])?;
-    shows(&daemon, "info -f {{.Swarm.Error}}", refusal)?;
+    shows(&daemon, "info -f {{.Swarm.Error}}", HELD)?;
     for line in ["node ls", "config ls", "config create new /etc/passwd"] {
         let said = daemon.docker(&Vec::from_iter(line.split(' ')))?.refused()?;
-        ensure!(said.contains(refusal), "{line}: {said}");
+        ensure!(said.contains(HELD), "{line}: {said}");
     }
 
     // The engine runs without the cluster.
@@ -317,6 +317,33 @@ fn a_held_level_of_the_fourth_release_is_refused_and_stays_unchanged() -> anyhow
     daemon.stop()?;
     assert_eq!(checksums(&host.path("a/data/cluster"))?, before);
     Ok(())
+}
+
+#[test]
+fn with_previous_release_a_refused_level_rises_and_the_upgrade_goes_on() -> anyhow::Result<()> {
+    let host = Host::new("finished")?;
+    unpack(&host, "67dc580/manager-held")?;
+    let link = host.dockerd()?;
+    let start = |program: &str| {
+        run("ln", &["-srf", program, &link])?.ok()?;
+        host.start("a", &[])
+    };
+
+    let daemon = start(&binary())?;
+    shows(&daemon, "info -f {{.Swarm.Error}}", HELD)?;
+    daemon.stop()?;
+
+    let daemon = start(&released()?)?;
+    shows(&daemon, "config ls", "kept")?;
+    shows(&daemon, "info", "Level: 4")?;
+    shows(&daemon, "swarm update --hold-level=false", "updated")?;
+    shows(&daemon, "info", "Level: 5")?;
+    daemon.stop()?;
+
+    let daemon = start(&binary())?;
+    shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
+    shows(&daemon, "config ls", "kept")?;
+    finish(daemon, &host)
 }
 
 #[test]
