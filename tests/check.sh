@@ -89,7 +89,7 @@ skip_the_impossible() {
   local cgroup_v2=/sys/fs/cgroup/cgroup.controllers
   note_skips "measures or writes files, and is run by hand" --run-ignored only --filterset "$selected"
   [ -n "${SHOAL_RELEASED:-}" ] ||
-    skip "SHOAL_RELEASED names no program of an old release" 'binary(live) & test(/^upgrade::/)'
+    skip "SHOAL_RELEASED names no program of the previous release" 'binary(live) & test(/^upgrade::|::with_previous_release_/)'
   [ -n "${SHOAL_BUILD_CLIENTS:-}" ] ||
     skip "needs buildx and compose, which only micromamba installs" 'test(::with_plugins_)'
   [ -n "${SHOAL_COSIGN:-}" ] ||
@@ -120,13 +120,38 @@ skip_the_impossible() {
 run_tests() {
   local selected=$1 status=0 log
   log=$(target_folder)/tests.log
-  need_cargo nextest 0.9.132
+  need_nextest
   say "tests"
   skip_the_impossible
   whole nextest run --cargo-quiet --color never --filterset "$selected" 2>&1 | tee "$log" || status=$?
   count "$log" "$status"
   # After a failure, its output has to stay at the end.
   ((status)) || list_slowest "$log"
+}
+
+# Prints the unit tests that `fast` runs, each with the arguments for cargo that build it.
+list_units() {
+  grep -rlE '#\[(tokio::)?test' --include='*.rs' --exclude-dir={node_modules,target} agent deploy engine manager proto tests |
+    grep -E '/src/|/tests/server[./]' | xargs awk -f tests/units.awk | grep -vE '::(as_root|in_long_runs)_'
+}
+
+# Builds only the crates whose unit tests have one of these names in theirs, and runs those tests: run_units NAME...
+run_units() {
+  # The package shoal has no library, so it adds nothing to build. But with it, the dependencies have nearly
+  # the features of `whole`, and cargo does not compile them again for each selection of crates.
+  local all name found targets=(--package=shoal)
+  all=$(list_units)
+  for name; do
+    found=$(awk -v name="$name" 'index($1, name) { print $2; print $3 }' <<<"$all")
+    [ -n "$found" ] || { echo "no unit test has '$name' in its name; 'tests/run live' runs those that need root" >&2; exit 1; }
+    mapfile -t -O "${#targets[@]}" targets <<<"$found"
+  done
+  mapfile -t targets < <(printf '%s\n' "${targets[@]}" | sort -u)
+
+  need_units
+  need_nextest
+  say "tests (${targets[*]})"
+  cargo nextest run --locked "${targets[@]}" --no-tests=fail --filterset 'not test(/::(as_root|in_long_runs)_/)' "$@"
 }
 
 list_slowest() {
@@ -142,7 +167,7 @@ has_no_warnings() {
 
 lints() {
   need shellcheck
-  need_cargo deny 0.19.0
+  need_deny
   need_script_tools
   step clippy has_no_warnings
   step format cargo fmt --all --check

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Part of tests/run: installs the packages and programs that the checks need.
 
-# Installs the given Debian packages if they are missing.
+# Installs the given Debian packages if they are missing. A user needs sudo without a password for that.
 need() {
-  local missing=()
+  local missing=() as_root=()
   # A library can be installed for several architectures.
   for package; do
     dpkg-query -W -f '${Architecture} ${db:Status-Status}\n' "$package" 2>/dev/null |
@@ -11,9 +11,12 @@ need() {
   done
   ((${#missing[@]})) || return 0
   say "installing ${missing[*]}"
-  [ "$(id -u)" = 0 ] || { echo "these Debian packages are missing; install them as root: ${missing[*]}" >&2; exit 1; }
-  apt-get update -qq
-  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+  [ "$(id -u)" = 0 ] || as_root=(sudo --non-interactive)
+  "${as_root[@]}" true 2>/dev/null ||
+    { echo "these Debian packages are missing; install them as root: ${missing[*]}" >&2; exit 1; }
+  "${as_root[@]}" apt-get update -qq
+  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+    apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
 need_root() { [ "$(id -u)" = 0 ] || { echo "$1 need root" >&2; exit 1; }; }
@@ -56,6 +59,10 @@ need_cargo() {
   fi
   PATH=$folder/bin:$PATH
 }
+
+need_nextest() { need_cargo nextest 0.9.132; }
+
+need_deny() { need_cargo deny 0.19.0; }
 
 # Installs today's docker CLI, buildx and compose, which Debian 12 does not have.
 need_build_clients() {

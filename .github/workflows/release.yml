@@ -1,4 +1,4 @@
-# Publishes a release for each tag such as v0.5.0. Its address is that of the repository in which this runs.
+# Publishes a release for each tag such as v0.6.0. Its address is that of the repository in which this runs.
 name: release
 on:
   push:
@@ -11,6 +11,9 @@ env:
   SHOAL_GIT_COMMIT: ${{ github.sha }}
 
 jobs:
+  check:
+    uses: ./.github/workflows/check.yml
+
   linux:
     runs-on: ubuntu-latest
     # The programs must start with the glibc of Debian 12 and Ubuntu 22.04.
@@ -30,7 +33,7 @@ jobs:
         with: { name: linux, path: files }
 
   macos:
-    needs: linux
+    needs: [check, linux]
     runs-on: macos-latest
     permissions:
       contents: write
