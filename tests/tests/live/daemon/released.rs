@@ -256,7 +256,7 @@ fn three_managers_of_the_fourth_release_are_upgraded_at_once() -> anyhow::Result
         let starts = Vec::from_iter(
             hosts
                 .iter()
-                .map(|host| scope.spawn(|| host.start("a", &[]))),
+                .map(|host| scope.spawn(move || host.start("a", &[]))),
         );
         anyhow::Result::<Vec<_>>::from_iter(starts.into_iter().map(crate::upgrade::finish))
     })?;
