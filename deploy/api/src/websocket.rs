@@ -2,20 +2,22 @@
 //!
 //! ## Design notes
 //! As in dockerd, output is sent in binary frames without a distinction of stdout and stderr, and
-//! data frames of every kind are input. Payloads are passed on in pieces, so that memory use does
-//! not depend on the length of a frame. Browsers let every page open websockets to any host, so
+//! messages of both kinds are input. Browsers let every page open websockets to any host, so
 //! requests from pages of another origin are refused.
 
 use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::{BufMut, BytesMut};
-use futures::StreamExt;
+use futures::{SinkExt, Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use shoal_engine::container::{AttachInput, AttachStreams, InputState};
 use shoal_proto::error::{ErrorKind, Failure};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Error;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::frame::{CloseFrame, Frame};
+use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use crate::error::ApiError;
 use crate::hijack::error_line;
@@ -24,25 +26,11 @@ use crate::server::Upgrade;
 
 /// Text that RFC 6455 appends to the client's key.
 const MAGIC: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// Maximum number of payload bytes that are held in memory at a time.
-const PIECE: usize = 32 << 10;
-
-/// Kind of a frame that contains text.
-pub(crate) const TEXT: u8 = 0x1;
-/// Kind of a frame that contains bytes.
-pub(crate) const BINARY: u8 = 0x2;
-const CLOSE: u8 = 0x8;
-const PING: u8 = 0x9;
-const PONG: u8 = 0xa;
-/// Longest payload of a control frame, in bytes.
-const LONGEST_CONTROL: u64 = 125;
-/// Close code of a normal end.
-const ENDED: u16 = 1000;
-/// Close code of a protocol error.
-const WRONG: u16 = 1002;
+/// Longest message of a client. A message is held in memory until it is complete.
+const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 
 /// Answers a websocket handshake. The connection then carries `streams`. Output is sent in frames
-/// of the kind `kind`, [`TEXT`] or [`BINARY`].
+/// of the kind `kind`.
 ///
 /// # Errors
 /// Fails if the request is not a handshake, or comes from a page of another origin.
@@ -50,7 +38,7 @@ pub(crate) fn respond(
     headers: &HeaderMap,
     upgrade: Option<Upgrade>,
     streams: AttachStreams,
-    kind: u8,
+    kind: Data,
 ) -> Result<Response, ApiError> {
     let text = |name: &str| {
         headers
@@ -88,7 +76,7 @@ pub(crate) fn respond(
 }
 
 /// Returns the value of `Sec-WebSocket-Accept`, which proves that the server has read the client's
-/// key.
+/// key. The library's own handshake would bring a second provider of digests.
 fn accept_value(key: &str) -> String {
     let text = format!("{key}{MAGIC}");
     STANDARD.encode(digest::digest(
@@ -109,15 +97,23 @@ fn check_origin(origin: &str, host: &str) -> Result<(), ApiError> {
 }
 
 /// Carries input and output until the output ends or the client leaves.
-async fn pump<IO: AsyncRead + AsyncWrite>(io: IO, streams: AttachStreams, kind: u8) {
+async fn pump(io: impl AsyncRead + AsyncWrite + Unpin, streams: AttachStreams, kind: Data) {
+    let config = WebSocketConfig::default()
+        .max_frame_size(Some(MESSAGE_LIMIT_BYTES))
+        .max_message_size(Some(MESSAGE_LIMIT_BYTES))
+        // Bounds the answers to the pings of a client that does not read.
+        .max_write_buffer_size(MESSAGE_LIMIT_BYTES);
+    let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
+    let (mut writer, reader) = socket.split();
+
     let mut frames = streams.output;
     let mut input = streams.input;
-    let (mut reader, writer) = tokio::io::split(io);
-    let writer = Mutex::new(writer);
     let output = async {
         while let Some(frame) = frames.next().await {
             let data = frame.map_or_else(|failure| error_line(&failure), |frame| frame.data);
-            if send(&writer, kind, &data).await.is_err() {
+            // Unlike `Message::Text`, a frame may contain output that is not UTF-8.
+            let frame = Frame::message(data, OpCode::Data(kind), true);
+            if writer.send(Message::Frame(frame)).await.is_err() {
                 // The client has left, but its last input may still wait in the socket.
                 drop(frames);
                 return std::future::pending().await;
@@ -126,137 +122,42 @@ async fn pump<IO: AsyncRead + AsyncWrite>(io: IO, streams: AttachStreams, kind: 
     };
 
     let code = tokio::select! {
-        () = output => ENDED,
-        code = carry_input(&mut reader, &writer, &mut input) => code,
+        () = output => CloseCode::Normal,
+        code = carry_input(reader, &mut input) => code,
     };
     if let Some(open) = input {
         open.close().await;
     }
-    // Ignore errors, because sending fails if the client has already disconnected.
-    let _ = send(&writer, CLOSE, &code.to_be_bytes()).await;
-    let _ = writer.lock().await.shutdown().await;
+
+    // Sending fails if the client has left or has closed first. `close` then sends the library's answer.
+    let reason = "".into();
+    let last = Message::Close(Some(CloseFrame { code, reason }));
+    let _ = writer.send(last).await;
+    let _ = writer.close().await;
 }
 
-/// Passes input to the container and answers pings. Returns the code to close the websocket with.
-async fn carry_input<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    reader: &mut R,
-    writer: &Mutex<W>,
+/// Passes input to the container. Returns the code to close the websocket with.
+async fn carry_input(
+    mut messages: impl Stream<Item = Result<Message, Error>> + Unpin,
     input: &mut Option<AttachInput>,
-) -> u16 {
-    let mut payload = BytesMut::new();
+) -> CloseCode {
     loop {
-        let frame = match Head::read(reader).await {
-            Ok(frame) => frame,
-            Err(code) => return code,
+        let data = match messages.next().await {
+            Some(Ok(Message::Binary(data))) => data,
+            Some(Ok(Message::Text(text))) => text.into(),
+            None | Some(Ok(Message::Close(_)) | Err(Error::Io(_))) => return CloseCode::Normal,
+            // The library answers pings.
+            Some(Ok(_)) => continue,
+            Some(Err(Error::Capacity(_))) => return CloseCode::Size,
+            Some(Err(_)) => return CloseCode::Protocol,
         };
-        if frame.kind == CLOSE {
-            return ENDED;
-        }
 
-        let mut left = frame.length;
-        let mut offset = 0;
-        while left > 0 {
-            let length = usize::try_from(left).unwrap_or(PIECE).min(PIECE);
-            payload.resize(length, 0);
-            if reader.read_exact(&mut payload).await.is_err() {
-                return ENDED;
+        if let Some(open) = input.as_mut().filter(|_| !data.is_empty()) {
+            match open.write(data).await {
+                Ok(InputState::Open) => {}
+                Ok(InputState::Detached) => return CloseCode::Normal,
+                Ok(InputState::Closed) | Err(_) => *input = None,
             }
-            frame.unmask(&mut payload, offset);
-            left -= length as u64;
-            offset += length;
-
-            let data = payload.split().freeze();
-            if frame.kind == PING {
-                if send(writer, PONG, &data).await.is_err() {
-                    return ENDED;
-                }
-            } else if frame.kind < CLOSE
-                && let Some(open) = input
-            {
-                match open.write(data).await {
-                    Ok(InputState::Open) => {}
-                    Ok(InputState::Detached) => return ENDED,
-                    Ok(InputState::Closed) | Err(_) => *input = None,
-                }
-            }
-        }
-        if frame.kind == PING && frame.length == 0 && send(writer, PONG, &[]).await.is_err() {
-            return ENDED;
-        }
-    }
-}
-
-async fn send<W: AsyncWrite + Unpin>(
-    writer: &Mutex<W>,
-    kind: u8,
-    data: &[u8],
-) -> std::io::Result<()> {
-    let mut frame = BytesMut::with_capacity(data.len() + 10);
-    put_head(&mut frame, kind, data.len());
-    frame.put_slice(data);
-    let mut writer = writer.lock().await;
-    writer.write_all(&frame).await?;
-    writer.flush().await
-}
-
-/// Writes the head of a complete, unmasked frame.
-fn put_head(frame: &mut BytesMut, kind: u8, length: usize) {
-    frame.put_u8(0x80 | kind);
-    match (u8::try_from(length), u16::try_from(length)) {
-        (Ok(short), _) if u64::from(short) <= LONGEST_CONTROL => frame.put_u8(short),
-        (_, Ok(middle)) => {
-            frame.put_u8(126);
-            frame.put_u16(middle);
-        }
-        _ => {
-            frame.put_u8(127);
-            frame.put_u64(length as u64);
-        }
-    }
-}
-
-/// Head of a client's frame.
-#[derive(Debug, PartialEq, Eq)]
-struct Head {
-    kind: u8,
-    length: u64,
-    mask: [u8; 4],
-}
-
-impl Head {
-    /// Reads a head. Returns the close code if the connection has ended or the client breaks the
-    /// protocol.
-    async fn read(reader: &mut (impl AsyncRead + Unpin)) -> Result<Self, u16> {
-        let mut start = [0; 2];
-        reader.read_exact(&mut start).await.map_err(|_| ENDED)?;
-        let kind = start[0] & 0x0f;
-        let is_last = start[0] & 0x80 != 0;
-        let reserved = start[0] & 0x70;
-        let masked = start[1] & 0x80 != 0;
-        let length = match start[1] & 0x7f {
-            126 => u64::from(reader.read_u16().await.map_err(|_| ENDED)?),
-            127 => reader.read_u64().await.map_err(|_| ENDED)?,
-            short => u64::from(short),
-        };
-        let is_control = kind >= CLOSE;
-        let known = matches!(kind, 0..=BINARY | CLOSE..=PONG);
-        if !masked
-            || reserved != 0
-            || !known
-            || is_control && (!is_last || length > LONGEST_CONTROL)
-            || length >> 63 != 0
-        {
-            return Err(WRONG);
-        }
-        let mut mask = [0; 4];
-        reader.read_exact(&mut mask).await.map_err(|_| ENDED)?;
-        Ok(Self { kind, length, mask })
-    }
-
-    /// Unmasks a piece of the payload that begins at this offset.
-    fn unmask(&self, piece: &mut [u8], offset: usize) {
-        for (index, byte) in piece.iter_mut().enumerate() {
-            *byte ^= self.mask[(offset + index) % 4];
         }
     }
 }
@@ -266,64 +167,60 @@ mod tests {
     use bytes::Bytes;
     use futures::stream;
     use shoal_engine::container::{OutputFrame, OutputKind};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
+    /// Returns all bytes that a client gets for `sent`.
+    async fn answer(sent: &[u8], output: Option<&'static [u8]>, kind: Data) -> Vec<u8> {
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        client.write_all(sent).await.unwrap();
+        let output = match output {
+            Some(data) => stream::iter([Ok(OutputFrame {
+                output: OutputKind::Stdout,
+                data: Bytes::from_static(data),
+            })])
+            .boxed(),
+            None => {
+                client.shutdown().await.unwrap();
+                stream::pending().boxed()
+            }
+        };
+        let streams = AttachStreams {
+            tty: false,
+            output,
+            input: None,
+        };
+        pump(server, streams, kind).await;
+
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        received
+    }
+
     #[tokio::test]
-    async fn heads_are_read_and_rules_kept() {
-        let read = async |bytes: &[u8]| Head::read(&mut &*bytes).await;
-        let mask = [1, 2, 3, 4];
-        assert_eq!(
-            read(&[0x81, 0x85, 1, 2, 3, 4]).await,
-            Ok(Head {
-                kind: 1,
-                length: 5,
-                mask
-            })
-        );
-        assert_eq!(
-            read(&[0x02, 0xfe, 1, 0, 1, 2, 3, 4]).await,
-            Ok(Head {
-                kind: 2,
-                length: 256,
-                mask
-            })
-        );
-        let long = [0x82, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4];
-        assert_eq!(
-            read(&long).await,
-            Ok(Head {
-                kind: 2,
-                length: 1 << 32,
-                mask
-            })
-        );
-        for wrong in [
-            &[0x81, 0x05, 0, 0, 0, 0][..],
-            &[0xc1, 0x80, 0, 0, 0, 0],
-            &[0x83, 0x80, 0, 0, 0, 0],
+    async fn the_close_code_tells_which_rule_a_client_has_broken() {
+        let long_ping = [&[0x89, 0xfe, 0, 126][..], &[0; 130]].concat();
+        let too_long = [0x82, 0xff, 0, 0, 0, 0, 1, 0, 0, 1, 1, 2, 3, 4];
+        for (sent, code, case) in [
+            (&[0x88, 0x82, 0, 0, 0, 0, 3, 0xe8][..], 1000_u16, "closed"),
+            (&[0x81, 0x01, b'a'], 1002, "no mask"),
+            (&[0xc1, 0x80, 0, 0, 0, 0], 1002, "a reserved bit"),
+            (&[0x83, 0x80, 0, 0, 0, 0], 1002, "an unknown kind"),
+            (&[0x09, 0x80, 0, 0, 0, 0], 1002, "a part of a control frame"),
+            (&long_ping[..], 1002, "a long control frame"),
+            (&too_long[..], 1009, "a long message"),
         ] {
-            assert_eq!(read(wrong).await, Err(WRONG), "{wrong:?}");
+            let expected = [[0x88, 2], code.to_be_bytes()].concat();
+            assert_eq!(answer(sent, None, Data::Binary).await, expected, "{case}");
         }
-        assert_eq!(
-            read(&[0x09, 0x80, 0, 0, 0, 0]).await,
-            Err(WRONG),
-            "a part of a control frame"
-        );
-        assert_eq!(
-            read(&[0x89, 0xfe, 1, 0, 0, 0, 0, 0]).await,
-            Err(WRONG),
-            "a long control frame"
-        );
-        assert_eq!(read(&[0x81]).await, Err(ENDED));
-        let mut text = *b"hello";
-        Head {
-            kind: 1,
-            length: 5,
-            mask,
-        }
-        .unmask(&mut text, 2);
-        assert_eq!(text, [b'h' ^ 3, b'e' ^ 4, b'l' ^ 1, b'l' ^ 2, b'o' ^ 3]);
+        assert!(answer(&[0x81], None, Data::Binary).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn text_frames_carry_any_output() {
+        let received = answer(&[], Some(b"\xff"), Data::Text).await;
+        assert_eq!(received, [0x81, 1, 0xff, 0x88, 2, 3, 0xe8]);
     }
 
     #[tokio::test]
@@ -349,7 +246,7 @@ mod tests {
                 output,
                 input: None,
             },
-            BINARY,
+            Data::Binary,
         ));
         let (mut reader, mut writer) = tokio::io::split(client);
         let mut buffer = vec![0; 5 + 4 + 300];

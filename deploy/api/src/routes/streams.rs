@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use shoal_engine::container::{AttachOptions, LogOptions, WaitCondition};
 use shoal_proto::error::Failure;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
 
 use crate::client::Adaptation;
 use crate::context::Context;
@@ -134,9 +135,9 @@ pub(super) async fn attach_websocket(context: Arc<Context>, mut request: Request
         .await?;
     // Before API 1.28, output comes in text frames even if it is not text.
     let kind = if request.version.at_least(28) {
-        websocket::BINARY
+        Data::Binary
     } else {
-        websocket::TEXT
+        Data::Text
     };
     websocket::respond(&request.headers, request.upgrade.take(), streams, kind)
 }
