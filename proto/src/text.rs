@@ -5,24 +5,42 @@ use std::path::Path;
 
 const PEM_BEGIN: &str = "-----BEGIN ";
 
+/// A file is binary, or is UTF-16 without a byte order mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the file contains a NUL; save it as UTF-8")]
+pub struct NotText {
+    /// The line of the first NUL, counted from 1.
+    pub line: usize,
+}
+
 /// Reads a text file, see [`decode`].
 ///
 /// # Errors
-/// Fails if the file cannot be read.
+/// Fails if the file cannot be read, or contains a NUL.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode(&std::fs::read(path)?))
+    decode(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Decodes the content of a text file. Removes a byte order mark, which also selects UTF-16, as some
-/// editors for Windows write it. Other bytes that are not UTF-8 are replaced, so that one of them, for
-/// example in a comment, does not spoil the rest.
-pub fn decode(bytes: &[u8]) -> String {
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        bytes => String::from_utf8_lossy(bytes).into_owned(),
+/// Returns the text of [`decode_unchecked`], without the further marks that some programs add.
+///
+/// # Errors
+/// Fails if the text contains a NUL. A YAML parser would drop the rest of the file in silence.
+pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
+    let text = decode_unchecked(bytes);
+    match text.split_once('\0') {
+        Some((before, _)) => Err(NotText {
+            line: before.split('\n').count(),
+        }),
+        None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
     }
+}
+
+/// Decodes UTF-8, or UTF-16 if a byte order mark says so, and removes the mark. Invalid bytes become
+/// U+FFFD, so that one of them, for example in a comment, does not spoil the rest.
+///
+/// Prefer [`decode`], unless a NUL is harmless or nobody could correct the file.
+pub fn decode_unchecked(bytes: &[u8]) -> String {
+    encoding_rs::UTF_8.decode(bytes).0.into_owned()
 }
 
 /// Returns the passphrase in a file: its first line, whichever editor has saved it.
@@ -30,7 +48,7 @@ pub fn decode(bytes: &[u8]) -> String {
 /// # Errors
 /// Returns the reason if the line is empty or is no text. Replaced bytes would make a weak passphrase.
 pub fn passphrase(file: &[u8]) -> Result<String, &'static str> {
-    match decode(file).lines().next() {
+    match decode_unchecked(file).lines().next() {
         None | Some("") => Err("its first line is empty"),
         Some(line) if line.contains(char::REPLACEMENT_CHARACTER) => {
             Err("its first line is neither UTF-8 nor UTF-16")
@@ -41,7 +59,7 @@ pub fn passphrase(file: &[u8]) -> Result<String, &'static str> {
 
 /// Returns whether a file has text after the line that [`passphrase`] takes.
 pub fn has_further_lines(file: &[u8]) -> bool {
-    let text = decode(file);
+    let text = decode_unchecked(file);
     text.lines().skip(1).any(|line| !line.trim().is_empty())
 }
 
@@ -65,12 +83,6 @@ pub fn mend_pem(text: &str) -> String {
     mended
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let (pairs, _) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    String::from_utf16_lossy(&units)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,7 +91,7 @@ mod tests {
     fn a_passphrase_does_not_depend_on_the_editor() {
         for file in [
             &b"a "[..],
-            b"a \r\n\xe9",
+            b"a \r\n\xe9\0",
             b"\xef\xbb\xbfa \n",
             b"\xff\xfea\0 \0\r\0\n\0",
         ] {
@@ -113,6 +125,7 @@ mod tests {
         for (bytes, expected) in [
             (&b"plain\r\n"[..], "plain\r\n"),
             (b"\xef\xbb\xbfmark", "mark"),
+            (b"\xef\xbb\xbf\xef\xbb\xbfmarks", "marks"),
             (b"\xff\xfeh\0i\0", "hi"),
             (b"\xfe\xff\0h\0i", "hi"),
             (
@@ -121,7 +134,19 @@ mod tests {
             ),
             (b"", ""),
         ] {
-            assert_eq!(decode(bytes), expected);
+            assert_eq!(decode(bytes).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_nul_is_refused_with_its_line() {
+        for (bytes, line) in [
+            (&b"a\r\nb\0"[..], 2),
+            (b"h\0i\0", 1),
+            (b"\0h\0i", 1),
+            (b"\xff\xfe\0\0h\0\0\0", 1),
+        ] {
+            assert_eq!(decode(bytes), Err(NotText { line }));
         }
     }
 }

@@ -75,12 +75,11 @@ struct Outline {
 
 /// Keeps only the packages of supported ecosystems.
 pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
-    let text = str::from_utf8(bytes).map_err(|_| "the file is not text in UTF-8")?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = shoal_proto::text::decode(bytes).map_err(|error| error.to_string())?;
     if !text.trim_start().starts_with('{') {
         return Err("expected one JSON object".to_owned());
     }
-    let record: Record = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let record: Record = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     check_name(&record.id)?;
 
     let mut head = record.head(now)?;
@@ -100,8 +99,8 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
 
 /// Returns a record that gives each package of an invalid one a gap; `None` if not even the id is readable.
 pub(crate) fn stand_in(bytes: &[u8], now: Timestamp) -> Option<Advisory> {
-    let text = String::from_utf8_lossy(bytes);
-    let outline = match serde_json::from_str(text.trim_start_matches('\u{feff}')) {
+    let text = shoal_proto::text::decode_unchecked(bytes);
+    let outline = match serde_json::from_str(&text) {
         Ok(outline) => outline,
         Err(_) => Outline {
             id: members(&text, "\"id\"").next()?,

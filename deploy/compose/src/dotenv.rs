@@ -29,7 +29,7 @@ pub(crate) fn parse(
     pairs: &mut Pairs,
     report: &mut Report,
 ) -> Result<()> {
-    let text = crate::text::decode_lossy(file, bytes)?;
+    let text = crate::text::decode(file, bytes)?;
     let mut position = Position::start(file);
     let mut rest = text.as_str();
     loop {
@@ -90,8 +90,7 @@ impl Statement<'_> {
         let mut texts = self.template.as_deref().into_iter().chain([self.name]);
         let is_damaged = texts.any(|text| text.contains(char::REPLACEMENT_CHARACTER));
         is_damaged.then_some(
-            "the variable has bytes that are not UTF-8, and gets U+FFFD for each; save the file \
-             as UTF-8",
+            "the variable has bytes that are not UTF-8, which become U+FFFD; save the file as UTF-8",
         )
     }
 }
@@ -285,7 +284,7 @@ mod tests {
     fn other_encodings_get_a_warning_only_in_a_value() {
         let (pairs, lines) = read_with_warnings(b"# Gr\xf6\xdfe\r\nA=1 # \xf6\r\nB=\xe9\x80!\r\n");
         assert_eq!(pairs["A"], "1");
-        assert_eq!(pairs["B"], "\u{fffd}\u{fffd}!");
+        assert_eq!(pairs["B"], "\u{fffd}!");
         assert_eq!(lines, [3]);
 
         let (pairs, lines) = read_with_warnings(b"\xff\xfeA\0=\0\xf6\0");

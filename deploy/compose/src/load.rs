@@ -159,6 +159,7 @@ impl Loader<'_> {
         for path in paths {
             let file: Arc<Path> = path.as_path().into();
             let text = text::decode(&file, &self.read(path, at)?)?;
+            self.report.warnings.extend(text::damage(&file, &text));
             documents.extend(yaml::parse(&file, &text, &mut self.report)?);
         }
         Ok(documents)

@@ -52,7 +52,7 @@ impl Listing {
     /// Reads the file [`DIGESTS`].
     pub fn parse(text: &str) -> Result<Self, ListingError> {
         let mut files = Vec::new();
-        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        for (index, line) in text.lines().enumerate() {
             if !line.trim().is_empty() {
                 files.push(file(line.trim()).ok_or(ListingError::Line(index + 1))?);
             }
@@ -97,6 +97,7 @@ mod tests {
         let digest = "A".repeat(64);
         let text =
             format!("\u{feff}{digest} *shoal-arm64\r\n\r\n{digest}  shoal_0.4.0_arm64.deb\r\n");
+        let text = shoal_proto::text::decode(text.as_bytes()).unwrap();
         let listing = Listing::parse(&text).unwrap();
 
         assert_eq!(

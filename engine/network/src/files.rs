@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use shoal_proto::text::decode;
+use shoal_proto::text::decode_unchecked;
 
 use super::rules::sandbox::NAME_SERVER;
 use super::types::SandboxOptions;
@@ -17,7 +17,7 @@ const DEFAULT_SERVERS: [&str; 2] = ["8.8.8.8", "8.8.4.4"];
 pub(super) fn read(path: &Path) -> String {
     std::fs::read(path).map_or_else(
         |_| String::new(),
-        |bytes| decode(&bytes).replace("\r\n", "\n"),
+        |bytes| decode_unchecked(&bytes).replace("\r\n", "\n"),
     )
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::mount::{MountFlags, UnmountFlags};
 use shoal_engine_sys::fs::create_private_dir;
 use shoal_proto::error::{ErrorKind, Failure, chain};
-use shoal_proto::text::decode;
+use shoal_proto::text::decode_unchecked;
 
 use self::edits::Edited;
 use super::instance::Container;
@@ -145,7 +145,7 @@ fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
         };
     }
 
-    let mut text = decode(&std::fs::read("/etc/hosts").unwrap_or_default());
+    let mut text = decode_unchecked(&std::fs::read("/etc/hosts").unwrap_or_default());
     if !text.ends_with('\n') {
         text.push('\n');
     }

@@ -34,7 +34,8 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
     // The creation of a container uses the same function to check limits, so `docker info` reports
     // the limits that a container can really have.
     let support = Support::of(&cgroups);
-    let release = os_release(&shoal_proto::text::read("/etc/os-release").unwrap_or_default());
+    let release = std::fs::read("/etc/os-release").unwrap_or_default();
+    let release = os_release(&shoal_proto::text::decode_unchecked(&release));
     let release = |key: &str| release.get(key).cloned().unwrap_or_default();
     let mut info = EngineInfo {
         id: inner.id.clone(),

@@ -63,6 +63,7 @@ impl Guard {
 
 /// Reads a file as `htpasswd -B` writes it. A refusal names the line, but quotes nothing of it.
 pub fn parse_users(file: &[u8]) -> Result<Users, String> {
+    // Managers of every level must read a stored secret alike, so `text::decode` would accept too much.
     let text = str::from_utf8(file).map_err(|_| "it is not text in UTF-8")?;
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let mut users = Users::new();

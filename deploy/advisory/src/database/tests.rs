@@ -73,7 +73,7 @@ fn a_broken_import_names_the_cause_and_changes_nothing() {
         (beside_good(&good)[..200].to_vec(), "damaged or incomplete"),
         (zip_of(&[("README.md", "")]), "no records"),
         (vec![b' '; 33 << 20], "at most 32 MiB"),
-        (b"\xff\xfe{\0".to_vec(), "UTF-8"),
+        (b"{\0}\0".to_vec(), "UTF-8"),
         (Vec::new(), "expected one JSON object"),
     ] {
         let error = database

@@ -136,7 +136,7 @@ fn read_url() -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let mut input = std::io::stdin().take(LONGEST_INPUT_BYTES);
     input.read_to_end(&mut bytes)?;
-    Ok(shoal_proto::text::decode(&bytes).trim().to_owned())
+    Ok(shoal_proto::text::decode(&bytes)?.trim().to_owned())
 }
 
 fn receiver_row(receiver: ListedReceiver, now: Timestamp) -> Row {

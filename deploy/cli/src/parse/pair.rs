@@ -110,7 +110,7 @@ fn last_wins(entries: Vec<String>) -> Vec<String> {
 pub(crate) fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     let bytes = std::fs::read(file)
         .map_err(|error| anyhow::anyhow!("cannot open {}: {error}", file.display()))?;
-    let text = decode(&bytes);
+    let text = decode(&bytes).map_err(|error| anyhow::anyhow!("{}: {error}", file.display()))?;
     // Another encoding would silently change the values.
     if let Some(line) = text.lines().position(|line| line.contains('\u{fffd}')) {
         anyhow::bail!(

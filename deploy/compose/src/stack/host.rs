@@ -75,7 +75,7 @@ impl Converter<'_> {
         let content = self
             .files
             .read(&path)
-            .map(|bytes| shoal_proto::text::decode(&bytes));
+            .and_then(|bytes| shoal_proto::text::decode(&bytes).map_err(std::io::Error::other));
         match content.and_then(|text| Ok(serde_json::from_str::<Value>(&text)?)) {
             Ok(profile) => Ok(format!("seccomp={profile}")),
             Err(error) => {

@@ -18,7 +18,9 @@ async fn server(store: &Store) -> Result<Server, Error> {
     let roots = settings.root.as_deref().map(|name| {
         let config = store.config_by_name(name);
         let missing = || Error::new(format!("the config {name} of --acme-root does not exist"));
-        Ok::<_, Error>(text::decode(&config.ok_or_else(missing)?.spec.data))
+        Ok::<_, Error>(text::decode_unchecked(
+            &config.ok_or_else(missing)?.spec.data,
+        ))
     });
     let roots = roots.transpose()?;
     let directory = settings.directory().to_owned();
@@ -41,7 +43,7 @@ async fn new_account(store: &Store) -> Result<Account, Error> {
                 "the secret {name} of --acme-external-account does not exist"
             ))
         })?;
-        Ok::<_, Error>(text::decode(&secret.spec.data))
+        Ok::<_, Error>(text::decode_unchecked(&secret.spec.data))
     });
     let external = external.transpose()?;
     let email = settings.email.as_deref().unwrap_or_default();

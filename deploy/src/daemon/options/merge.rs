@@ -93,7 +93,7 @@ impl Source {
 
 fn read(path: &Path, named: bool) -> anyhow::Result<Map<String, Value>> {
     let text = match text(path) {
-        Ok(text) => decode(&text),
+        Ok(text) => decode(&text)?,
         Err(error) if !named && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(Map::new());
         }
@@ -287,4 +287,93 @@ pub(crate) fn reloaded(
         result.extend(source.get(key).map(|value| (key.clone(), value.clone())));
     }
     (result, late)
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_syntax::ast;
+
+    use super::*;
+
+    /// The bytes of `compose.yaml`.
+    struct Content(Vec<u8>);
+
+    impl shoal_compose::Files for Content {
+        fn read(&self, path: &Path) -> std::io::Result<Vec<u8>> {
+            match path.ends_with("compose.yaml") {
+                true => Ok(self.0.clone()),
+                false => Err(std::io::ErrorKind::NotFound.into()),
+            }
+        }
+    }
+
+    fn of_compose_file(bytes: Vec<u8>) -> Result<String, String> {
+        let options = shoal_compose::Options {
+            working_directory: "/app".into(),
+            files: vec!["compose.yaml".into()],
+            ..shoal_compose::Options::default()
+        };
+        let project = shoal_compose::load(&options, &Content(bytes));
+        let project = project.map_err(|error| error.to_string())?;
+        Ok(project.services["a"].image.clone().unwrap())
+    }
+
+    fn of_daemon_file(bytes: Vec<u8>) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        let options = read(file.path(), true).map_err(|error| error.to_string())?;
+        Ok(options["data-root"].as_str().unwrap().to_owned())
+    }
+
+    fn of_dockerfile(bytes: Vec<u8>) -> Result<String, String> {
+        let file = shoal_syntax::parse::parse("Dockerfile", bytes);
+        match &file.map_err(|error| error.message)?.instructions[0].kind {
+            ast::Kind::From { image, .. } => Ok(image.clone()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn little(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    fn big(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect()
+    }
+
+    #[test]
+    fn compose_files_dockerfiles_and_the_daemons_file_are_decoded_alike() {
+        type Encode = fn(&str) -> Vec<u8>;
+        let utf8: Encode = |text| text.into();
+        let latin1: Encode = |text| text.chars().map(|one| one.try_into().unwrap()).collect();
+        let cases: [(&str, Encode, &str, Option<&str>); 9] = [
+            ("", utf8, "é🐟", Some("é🐟")),
+            ("\u{feff}", utf8, "é🐟", Some("é🐟")),
+            ("\u{feff}", little, "é🐟", Some("é🐟")),
+            ("\u{feff}", big, "é🐟", Some("é🐟")),
+            ("", latin1, "café", Some("caf\u{fffd}")),
+            ("", little, "a", None),
+            ("", big, "a", None),
+            ("", utf8, "a\0b", None),
+            ("\u{feff}", little, "a\0b", None),
+        ];
+
+        for (mark, encode, value, expected) in cases {
+            let file = |form: &str| encode(&format!("{mark}{}\r\n", form.replace('%', value)));
+            for found in [
+                of_compose_file(file(r#"services: {a: {image: "%"}}"#)),
+                of_daemon_file(file(r#"{"data-root": "%"}"#)),
+                of_dockerfile(file("FROM %")),
+            ] {
+                match expected {
+                    Some(text) => assert_eq!(found.unwrap(), text),
+                    None => {
+                        let refusal = found.unwrap_err();
+                        let message = "the file contains a NUL; save it as UTF-8";
+                        assert!(refusal.ends_with(message), "{refusal}");
+                    }
+                }
+            }
+        }
+    }
 }

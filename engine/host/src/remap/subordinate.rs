@@ -134,10 +134,11 @@ impl Account {
 }
 
 fn read(path: &Path) -> Result<String, RemapError> {
-    shoal_proto::text::read(path).map_err(|source| RemapError::Read {
+    let bytes = std::fs::read(path).map_err(|source| RemapError::Read {
         path: path.to_owned(),
         source,
-    })
+    })?;
+    Ok(shoal_proto::text::decode_unchecked(&bytes))
 }
 
 /// Finds a user or group by its number if `wanted` is a number, and otherwise by its name.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use shoal_proto::error::Failure;
-use shoal_proto::text::decode;
+use shoal_proto::text::decode_unchecked;
 
 use super::{failed, write};
 
@@ -67,7 +67,7 @@ fn read(path: &Path) -> io::Result<String> {
     if file.limit() == 0 {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    Ok(decode(&bytes))
+    Ok(decode_unchecked(&bytes))
 }
 
 /// Applies the difference between `previous` and `generated` to the lines of `current`.

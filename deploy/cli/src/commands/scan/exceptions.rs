@@ -20,8 +20,8 @@ pub(crate) struct Exceptions {
 impl Exceptions {
     pub(super) fn read(file: &Path, now: Timestamp) -> anyhow::Result<Self> {
         let failed = || format!("cannot read the exceptions in {}", file.display());
-        let text = shoal_proto::text::read(file).with_context(failed)?;
-        let list = parse(&text).with_context(failed)?;
+        let bytes = std::fs::read(file).with_context(failed)?;
+        let list = parse(&shoal_proto::text::decode_unchecked(&bytes)).with_context(failed)?;
 
         for expired in list.iter().filter(|one| one.expires <= now) {
             let id = printable(&expired.id);

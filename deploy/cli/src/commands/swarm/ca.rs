@@ -139,7 +139,8 @@ fn describe(rotation: &RootRotation) -> Option<String> {
 
 /// The API would take an empty file for an absent flag.
 fn read_pem(path: &str) -> anyhow::Result<String> {
-    let text = shoal_proto::text::read(path).with_context(|| format!("cannot read {path}"))?;
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {path}"))?;
+    let text = shoal_proto::text::decode_unchecked(&bytes);
     anyhow::ensure!(text.contains("-----BEGIN "), "{path} is not in PEM format");
     Ok(shoal_proto::text::mend_pem(&text))
 }

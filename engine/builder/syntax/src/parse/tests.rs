@@ -498,7 +498,7 @@ fn files_as_people_save_them_are_read() {
 }
 
 #[test]
-fn other_encodings_are_named() {
+fn only_a_mark_selects_another_encoding() {
     let wide = |begin: &[u8], bytes: fn(u16) -> [u8; 2]| {
         [
             begin,
@@ -509,20 +509,13 @@ fn other_encodings_are_named() {
     for bytes in [
         wide(b"\xff\xfe", u16::to_le_bytes),
         wide(b"\xfe\xff", u16::to_be_bytes),
-        wide(b"", u16::to_le_bytes),
     ] {
-        let message = parse("Dockerfile", bytes).unwrap_err().message;
-        assert!(
-            message.starts_with("Dockerfile is saved as UTF-16"),
-            "{message}"
-        );
+        assert_eq!(kinds(bytes), kinds(CLEAN));
     }
-    let error = parse("Dockerfile", b"# caf\xe9\nFROM i\nRUN caf\xe9").unwrap_err();
-    assert!(
-        error
-            .message
-            .contains("line 3 has a byte that is not UTF-8 (0xE9)"),
-        "{error}"
+    let error = parse("Dockerfile", wide(b"", u16::to_le_bytes)).unwrap_err();
+    assert_eq!(
+        error.message,
+        "Dockerfile: the file contains a NUL; save it as UTF-8"
     );
     assert!(parse("Dockerfile", b"# caf\xe9\nFROM i").is_ok());
 }
