@@ -139,25 +139,21 @@ pub struct ContainerConfig {
 model! {
     /// Health check of a container. Durations are in nanoseconds. A duration of 0 selects the value
     /// of the image, or the default if the image has none.
+    #[serde_with::apply(i64 => #[serde(skip_serializing_if = "super::is_zero")])]
     pub struct HealthConfig {
         /// Command of the check. An empty list selects the command of the image, `NONE` disables
         /// the check, `CMD` executes a program, and `CMD-SHELL` runs a shell command.
         #[serde(skip_serializing_if = "super::is_empty_list")]
         pub test: Option<Vec<String>>,
         /// Time between two checks; 30 s by default.
-        #[serde(skip_serializing_if = "super::is_zero")]
         pub interval: i64,
         /// Time limit of one check; 30 s by default.
-        #[serde(skip_serializing_if = "super::is_zero")]
         pub timeout: i64,
         /// Time after the container's start in which failed checks do not count.
-        #[serde(skip_serializing_if = "super::is_zero")]
         pub start_period: i64,
         /// Time between two checks during `start_period`; 5 s by default.
-        #[serde(skip_serializing_if = "super::is_zero")]
         pub start_interval: i64,
         /// Consecutive failures that make the container unhealthy; 3 by default.
-        #[serde(skip_serializing_if = "super::is_zero")]
         pub retries: i64,
     }
 }
@@ -255,71 +251,64 @@ model! {
 
 model! {
     /// A mount that the client requests in the form of `docker run --mount`.
+    #[serde_with::apply(
+        String => #[serde(skip_serializing_if = "String::is_empty")],
+        Option => #[serde(skip_serializing_if = "Option::is_none")],
+    )]
     pub struct Mount {
         /// Type of the mount: `bind`, `volume`, `tmpfs` or `image`.
-        #[serde(rename = "Type", skip_serializing_if = "String::is_empty")]
+        #[serde(rename = "Type")]
         pub kind: String,
         /// Host path of a bind mount, or name of a volume or image.
-        #[serde(skip_serializing_if = "String::is_empty")]
         pub source: String,
         /// Mount point in the container.
-        #[serde(skip_serializing_if = "String::is_empty")]
         pub target: String,
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub read_only: bool,
         /// Consistency of a bind mount on macOS. Accepted and ignored on Linux.
-        #[serde(skip_serializing_if = "String::is_empty")]
         pub consistency: String,
         /// Options for the type `bind`.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub bind_options: Option<BindOptions>,
         /// Options for the type `volume`.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub volume_options: Option<VolumeOptions>,
         /// Options for the type `image`.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub image_options: Option<ImageOptions>,
         /// Options for the type `tmpfs`.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub tmpfs_options: Option<TmpfsOptions>,
     }
 }
 
 model! {
+    #[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
     pub struct BindOptions {
         /// Mount propagation. An empty value selects `rprivate`.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub propagation: String,
         /// Whether mounts below the source directory are left out of the container.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub non_recursive: bool,
         /// Whether the engine creates the source directory if it does not exist.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub create_mountpoint: bool,
         /// Whether a read-only mount leaves the mounts below the source writable.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub read_only_non_recursive: bool,
         /// Whether the container fails to start if the mounts below the source cannot be made
         /// read-only.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub read_only_force_recursive: bool,
     }
 }
 
 model! {
+    #[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
     pub struct VolumeOptions {
         /// Whether an empty volume stays empty instead of receiving the image's files at the mount
         /// point.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub no_copy: bool,
         /// Labels for a volume that the engine creates for this mount.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub labels: Option<BTreeMap<String, String>>,
         /// Directory of the volume that is mounted instead of the volume's root.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub subpath: String,
         /// Driver for a volume that the engine creates for this mount.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub driver_config: Option<MountDriver>,
     }
 }

@@ -95,6 +95,7 @@ impl From<ImageConfig> for ContainerConfig {
 
 model! {
     /// Full description of one image.
+    #[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
     pub struct ImageInspect {
         /// Image ID: `sha256:` and the digest of the image's configuration.
         pub id: String,
@@ -140,10 +141,8 @@ model! {
         /// Information that is not part of the image and stays on this host.
         pub metadata: ImageMetadata,
         /// Manifest of the image, or the index that lists its manifests.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub descriptor: Option<ImageDescriptor>,
         /// Manifests for all platforms; `None` if the client did not request them.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub manifests: Option<Vec<ManifestSummary>>,
     }
 }
@@ -237,12 +236,11 @@ model! {
 
 model! {
     /// One result of removing an image. Exactly one of the two fields is set.
+    #[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
     pub struct ImageDeleteItem {
         /// Removed reference.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub untagged: Option<String>,
         /// Digest of a deleted image or layer.
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub deleted: Option<String>,
     }
 }
@@ -258,31 +256,24 @@ model! {
 }
 
 /// One message of the progress stream that `docker load` and `docker import` receive.
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProgressMessage {
     /// Plain text to print.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
     /// Description of the current operation, such as `Loading layer`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_detail: Option<ProgressDetail>,
     /// Progress bar drawn in text, for old clients.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
     /// Short ID of the layer that the message is about.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Result of a push.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub aux: Option<PushResult>,
     /// Error that ended the operation.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub error_detail: Option<ProgressError>,
     /// Message of `error_detail`, for old clients.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
@@ -296,14 +287,13 @@ pub struct PushResult {
 }
 
 /// Progress of a transfer in bytes.
+#[serde_with::apply(u64 => #[serde(skip_serializing_if = "super::is_zero")])]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgressDetail {
     /// Number of bytes transferred so far.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub current: u64,
     /// Total number of bytes.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub total: u64,
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::model;
 
 /// Reference to a manifest or an index, as the OCI image specification defines it.
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImageDescriptor {
@@ -14,9 +15,7 @@ pub struct ImageDescriptor {
     pub digest: String,
     /// Size in bytes.
     pub size: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub annotations: Option<BTreeMap<String, String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub platform: Option<ImagePlatform>,
 }
 
@@ -49,6 +48,7 @@ pub enum ManifestKind {
 
 model! {
     /// One manifest of an image.
+    #[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
     pub struct ManifestSummary {
         /// Digest of the manifest.
         #[serde(rename = "ID")]
@@ -59,10 +59,8 @@ model! {
         pub size: ManifestSize,
         pub kind: ManifestKind,
         /// Set if the kind is [`ManifestKind::Image`].
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub image_data: Option<ImageData>,
         /// Set if the kind is [`ManifestKind::Attestation`].
-        #[serde(skip_serializing_if = "Option::is_none")]
         pub attestation_data: Option<AttestationData>,
     }
 }

@@ -73,14 +73,13 @@ model! {
 
 model! {
     /// A subnet of a network.
+    #[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
     pub struct IpamPool {
         /// Subnet in CIDR notation.
-        #[serde(skip_serializing_if = "String::is_empty")]
         pub subnet: String,
         /// Part of the subnet from which containers get their addresses, in CIDR notation.
-        #[serde(rename = "IPRange", skip_serializing_if = "String::is_empty")]
+        #[serde(rename = "IPRange")]
         pub ip_range: String,
-        #[serde(skip_serializing_if = "String::is_empty")]
         pub gateway: String,
         /// Addresses that containers never get. The keys are names that the user chose.
         #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "Option::is_none")]

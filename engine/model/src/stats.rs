@@ -32,13 +32,12 @@ pub struct Stats {
 }
 
 /// Number of processes and threads in the container.
+#[serde_with::apply(u64 => #[serde(skip_serializing_if = "super::is_zero")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PidsStats {
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub current: u64,
     /// Maximum number of processes; absent if there is no limit.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub limit: u64,
 }
 
@@ -115,22 +114,19 @@ pub struct ThrottlingData {
 }
 
 /// Memory usage of a container in bytes.
+#[serde_with::apply(u64 => #[serde(skip_serializing_if = "super::is_zero")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryStats {
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub usage: u64,
     /// Highest usage so far; only available with cgroup v1.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub max_usage: u64,
     /// Values of the cgroup's `memory.stat` file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stats: BTreeMap<String, u64>,
     /// Number of times that the usage reached the limit; only available with cgroup v1.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub failcnt: u64,
     /// Memory limit, or the memory size of the host if the container has no limit.
-    #[serde(skip_serializing_if = "super::is_zero")]
     pub limit: u64,
 }
 

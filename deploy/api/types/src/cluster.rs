@@ -65,14 +65,13 @@ pub struct Orchestration {
     pub task_history_retention_limit: Option<i64>,
 }
 
+#[serde_with::apply(u64 => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Raft {
-    #[serde(skip_serializing_if = "is_default")]
     pub snapshot_interval: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_old_snapshots: Option<u64>,
-    #[serde(skip_serializing_if = "is_default")]
     pub log_entries_for_slow_followers: u64,
     pub election_tick: i64,
     pub heartbeat_tick: i64,

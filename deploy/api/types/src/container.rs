@@ -8,64 +8,47 @@ use shoal_model::{HealthConfig, Mount, Ulimit};
 
 use super::{Labels, is_default};
 
+#[serde_with::apply(
+    String => #[serde(skip_serializing_if = "String::is_empty")],
+    Vec => #[serde(skip_serializing_if = "Vec::is_empty")],
+    Option => #[serde(skip_serializing_if = "Option::is_none")],
+    bool => #[serde(skip_serializing_if = "is_default")],
+)]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerSpec {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub image: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub hostname: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub env: Vec<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub dir: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub privileges: Option<Privileges>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub stop_signal: String,
-    #[serde(rename = "TTY", skip_serializing_if = "is_default")]
+    #[serde(rename = "TTY")]
     pub tty: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub open_stdin: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub read_only: bool,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
     /// Time between the stop signal and `SIGKILL`, in nanoseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_grace_period: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<HealthConfig>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    #[serde(rename = "DNSConfig", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "DNSConfig")]
     pub dns_config: Option<DnsConfig>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretReference>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub configs: Vec<ConfigReference>,
     /// Isolation technology of Windows containers. Only an empty text and `default` are accepted.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub isolation: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capability_add: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capability_drop: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ulimits: Vec<Ulimit>,
     #[serde(skip_serializing_if = "is_default")]
     pub oom_score_adj: i64,
@@ -96,14 +79,13 @@ pub struct SelinuxContext {
     pub level: String,
 }
 
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Seccomp {
     /// Seccomp mode: `default`, `unconfined` or `custom`.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub mode: String,
     /// Seccomp profile for the mode `custom`: JSON in base64.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub profile: String,
 }
 
@@ -115,14 +97,12 @@ pub struct AppArmor {
     pub mode: String,
 }
 
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DnsConfig {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nameservers: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub search: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
 }
 
@@ -146,14 +126,13 @@ pub struct SecretReference {
     pub secret_name: String,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConfigReference {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileTarget>,
     /// Marks a config as credentials of Windows containers. Requests that set this member are
     /// refused.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Value>,
     #[serde(rename = "ConfigID")]
     pub config_id: String,

@@ -41,6 +41,7 @@ pub struct Network {
     pub ipam_options: Option<IpamOptions>,
 }
 
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkSpec {
@@ -49,11 +50,8 @@ pub struct NetworkSpec {
     pub labels: Labels,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub driver_configuration: Option<Driver>,
-    #[serde(skip_serializing_if = "is_default")]
     pub internal: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub attachable: bool,
-    #[serde(skip_serializing_if = "is_default")]
     pub ingress: bool,
     #[serde(rename = "IPAMOptions", skip_serializing_if = "Option::is_none")]
     pub ipam_options: Option<IpamOptions>,
@@ -69,13 +67,11 @@ pub struct IpamOptions {
     pub configs: Vec<IpamConfig>,
 }
 
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IpamConfig {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub subnet: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub range: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
 }

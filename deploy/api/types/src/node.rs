@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Labels, ObjectMeta, Resources, is_default};
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Node {
@@ -14,10 +15,8 @@ pub struct Node {
     pub spec: NodeSpec,
     pub description: NodeDescription,
     pub status: NodeStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub manager_status: Option<ManagerStatus>,
     /// Highest level that the node supports; `None` before its first session. Docker has no such field.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u32>,
     /// Docker has no such field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -33,15 +32,13 @@ pub struct NodeProblem {
     pub service_id: Option<String>,
 }
 
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NodeSpec {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub labels: Labels,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub role: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub availability: String,
 }
 
@@ -86,14 +83,12 @@ pub struct Plugin {
 }
 
 /// Data about a node's root certificate. Binary members are in base64.
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct TlsInfo {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub trust_root: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub cert_issuer_subject: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub cert_issuer_public_key: String,
 }
 

@@ -16,17 +16,15 @@ pub struct Payload {
     pub spec: PayloadSpec,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PayloadSpec {
     pub name: String,
     pub labels: Labels,
     /// Data in base64. Absent in responses about secrets.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub driver: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub templating: Option<Driver>,
 }
 

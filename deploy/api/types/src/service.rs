@@ -6,6 +6,7 @@ use shoal_proto::rollout::Hold;
 
 use super::{ContainerSpec, Labels, ObjectMeta, TaskSpec, Version, is_default};
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Service {
@@ -14,14 +15,10 @@ pub struct Service {
     #[serde(flatten)]
     pub meta: ObjectMeta,
     pub spec: ServiceSpec,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_spec: Option<ServiceSpec>,
     pub endpoint: Endpoint,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub update_status: Option<UpdateStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub service_status: Option<ServiceStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub job_status: Option<JobStatus>,
 }
 
@@ -34,6 +31,7 @@ impl Service {
     }
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceSpec {
@@ -42,15 +40,12 @@ pub struct ServiceSpec {
     pub labels: Labels,
     pub task_template: TaskSpec,
     pub mode: ServiceMode,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub update_config: Option<UpdateConfig>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback_config: Option<UpdateConfig>,
     /// Networks of a service in requests of clients before API 1.25. Newer clients use
     /// `TaskTemplate.Networks`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkAttachmentConfig>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint_spec: Option<EndpointSpec>,
 }
 
@@ -91,16 +86,13 @@ pub struct EndedTask {
     pub err: String,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceMode {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Replicated>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub global: Option<Global>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub replicated_job: Option<ReplicatedJob>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub global_job: Option<Global>,
 }
 
@@ -115,12 +107,11 @@ impl ServiceMode {
     }
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ReplicatedJob {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub total_completions: Option<u64>,
 }
 
@@ -135,18 +126,17 @@ pub struct Replicated {
 #[serde(default)]
 pub struct Global {}
 
+#[serde_with::apply(i64 => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {
     pub parallelism: u64,
     /// Pause between two steps of an update, in nanoseconds.
-    #[serde(skip_serializing_if = "is_default")]
     pub delay: i64,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub failure_action: String,
     /// Time for which an updated task is watched for failures, in nanoseconds; 0 selects the
     /// default.
-    #[serde(skip_serializing_if = "is_default")]
     pub monitor: i64,
     #[serde(serialize_with = "short_ratio")]
     pub max_failure_ratio: f32,
@@ -187,18 +177,16 @@ pub struct EndpointSpec {
     pub ports: Vec<PortConfig>,
 }
 
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PortConfig {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub protocol: String,
     #[serde(skip_serializing_if = "is_default")]
     pub target_port: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub published_port: u32,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub publish_mode: String,
 }
 
@@ -222,19 +210,17 @@ pub struct VirtualIp {
     pub addr: String,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateStatus {
     pub state: String,
     /// The reason of a pause without a failure. Docker lacks this member.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// Whether requests will soon promote the canaries or roll them back. Docker lacks this member.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_comparing: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -248,19 +234,16 @@ pub struct ServiceStatus {
     pub completed_tasks: u64,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JobStatus {
     pub job_iteration: Version,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_execution: Option<String>,
     /// The next time of the schedule. This member and the following ones are Shoal's own.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub next_execution: Option<String>,
     /// A time that waits for the end of the present run.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub queued: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_skipped: Option<String>,
     /// Whether the last creation or update has begun no run because of a schedule.
     #[serde(skip_serializing_if = "is_default")]
@@ -269,7 +252,6 @@ pub struct JobStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<JobRun>,
     /// `None` if the job is well.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<JobTrouble>,
 }
 
@@ -283,6 +265,7 @@ pub struct JobTrouble {
     pub command: String,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JobRun {
@@ -291,10 +274,8 @@ pub struct JobRun {
     /// Number of nodes that have missed the run, because they still worked for an earlier one.
     #[serde(skip_serializing_if = "is_default")]
     pub skipped_nodes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled_for: Option<String>,
     pub started_at: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,

@@ -8,24 +8,18 @@ use super::{
     PortConfig, Version, is_default,
 };
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct TaskSpec {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub container_spec: Option<ContainerSpec>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub plugin_spec: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub network_attachment_spec: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub restart_policy: Option<RestartPolicy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkAttachmentConfig>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub log_driver: Option<Driver>,
     pub force_update: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -41,38 +35,33 @@ impl TaskSpec {
     }
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ResourceRequirements {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub reservations: Option<Resources>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub swap_bytes: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_swappiness: Option<i64>,
 }
 
+#[serde_with::apply(i64 => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Resources {
-    #[serde(rename = "NanoCPUs", skip_serializing_if = "is_default")]
+    #[serde(rename = "NanoCPUs")]
     pub nano_cpus: i64,
-    #[serde(skip_serializing_if = "is_default")]
     pub memory_bytes: i64,
-    #[serde(skip_serializing_if = "is_default")]
     pub pids: i64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub generic_resources: Vec<GenericResource>,
 }
 
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct GenericResource {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub named_resource_spec: Option<NamedResource>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub discrete_resource_spec: Option<DiscreteResource>,
 }
 
@@ -85,39 +74,34 @@ pub struct DiscreteResource {
     pub value: i64,
 }
 
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NamedResource {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub value: String,
 }
 
 /// Durations are in nanoseconds. Absent members take their defaults.
+#[serde_with::apply(Option => #[serde(skip_serializing_if = "Option::is_none")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RestartPolicy {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub condition: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<i64>,
 }
 
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Placement {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preferences: Vec<Preference>,
     #[serde(skip_serializing_if = "is_default")]
     pub max_replicas: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub platforms: Vec<Platform>,
 }
 
@@ -133,6 +117,7 @@ pub struct Spread {
     pub spread_descriptor: String,
 }
 
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Task {
@@ -150,9 +135,7 @@ pub struct Task {
     pub node_id: String,
     pub status: TaskStatus,
     pub desired_state: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks_attachments: Vec<NetworkAttachment>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub generic_resources: Vec<GenericResource>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_iteration: Option<Version>,
