@@ -135,7 +135,7 @@ impl Life {
         let message = if state <= TaskState::Assigned {
             String::new()
         } else {
-            state.as_str().to_owned()
+            state.into_str().to_owned()
         };
         Self {
             state,

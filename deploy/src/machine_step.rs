@@ -15,6 +15,7 @@ use shoal_provision::layout::{
 };
 use shoal_provision::upgrade::{GUARD_SCRIPT, Marker};
 use shoal_render::output;
+use strum::IntoEnumIterator;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -98,10 +99,8 @@ async fn install(place: &Place) -> anyhow::Result<()> {
 
 async fn activate(place: &Place, patience_s: u64) -> anyhow::Result<()> {
     let _lock = system::lock(PROGRAM_LOCK)?;
-    let path_of = |marker: Marker| Path::new(FOLDER).join(marker.as_str());
-    let marker = Marker::ALL
-        .into_iter()
-        .find(|marker| path_of(*marker).exists());
+    let path_of = |marker: Marker| Path::new(FOLDER).join(marker.into_str());
+    let marker = Marker::iter().find(|marker| path_of(*marker).exists());
     if !marker.is_some_and(Marker::has_replaced) {
         keep_former(place).await?;
     }

@@ -176,7 +176,7 @@ impl Containers {
         let overview = all.iter().map(|container| {
             let busy = container.operation.try_lock().is_err();
             let record = container.record();
-            let state = record.state.phase.as_str();
+            let state = record.state.phase.into_str();
             let pid = record.state.pid;
             Overview {
                 id: container.id.clone(),
@@ -737,7 +737,7 @@ pub(crate) fn tasks_holding(
     }
     let is_asked = |exposed: &str, held: &PortBinding| {
         let same = |(port, protocol): &(u16, Protocol)| {
-            exposed.ends_with(protocol.as_str()) && held.host_port.parse() == Ok(*port)
+            exposed.ends_with(protocol.into_str()) && held.host_port.parse() == Ok(*port)
         };
         ports.iter().any(same)
     };

@@ -22,6 +22,7 @@ use crate::container::lifecycle::Phase;
 use crate::engine::Inner;
 use crate::exec;
 use shoal_model::{ContainerConfig, Health, HealthLogEntry};
+use strum::IntoStaticStr;
 
 /// Number of check results that `docker inspect` shows.
 const KEPT: usize = 5;
@@ -33,11 +34,14 @@ const START_INTERVAL: Duration = Duration::from_secs(5);
 const RETRIES: i64 = 3;
 
 /// Health status of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The names are those of Docker's API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum HealthStatus {
     /// The container has no health check, or has not been started yet.
     #[default]
+    #[strum(serialize = "")]
     None,
     /// No check has succeeded yet, and too few checks have failed to make the container unhealthy.
     Starting,
@@ -45,18 +49,6 @@ pub enum HealthStatus {
     /// The number of checks that failed in a row has reached the configured `retries`, or the
     /// container has exited.
     Unhealthy,
-}
-
-impl HealthStatus {
-    /// Returns the name of the status in Docker's API; empty without a health check.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "",
-            Self::Starting => "starting",
-            Self::Healthy => "healthy",
-            Self::Unhealthy => "unhealthy",
-        }
-    }
 }
 
 /// Health of a container, and its latest check results.
@@ -201,7 +193,7 @@ impl HealthState {
 
     fn shown(&self) -> Health {
         Health {
-            status: self.status.as_str().to_owned(),
+            status: self.status.into_str().to_owned(),
             failing_streak: self.failing_streak,
             log: Some(self.log.iter().cloned().collect()),
         }
@@ -235,7 +227,7 @@ pub(crate) fn checked_status(container: &Container) -> Option<HealthStatus> {
 
 /// Returns the name of the health status in Docker's API; empty without a health check.
 pub(crate) fn word(container: &Container) -> &'static str {
-    status(container).as_str()
+    status(container).into_str()
 }
 
 /// Begins the health checks of a container that was started at `started_at`.
@@ -339,7 +331,7 @@ async fn check_periodically(
         if changed {
             store_status(inner, container);
             container.notify_health();
-            let word = status.as_str();
+            let word = status.into_str();
             crate::container::tell(inner, container, &format!("health_status: {word}"), &[]);
         }
     }

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use strum::{EnumCount, EnumIter, IntoStaticStr};
+
 /// Upper limits of the histogram buckets, in seconds. These are Prometheus' default buckets, which
 /// dockerd uses, too.
 pub const BUCKETS_S: [f64; 11] = [
@@ -10,7 +12,8 @@ pub const BUCKETS_S: [f64; 11] = [
 ];
 
 /// Measured operation on a container. The names are dockerd's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumCount, EnumIter, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Action {
     /// Comparing the container's file system with its image (`docker diff`).
     Changes,
@@ -21,30 +24,11 @@ pub enum Action {
     Start,
 }
 
-impl Action {
-    pub const ALL: [Self; 5] = [
-        Self::Changes,
-        Self::Commit,
-        Self::Create,
-        Self::Delete,
-        Self::Start,
-    ];
-
-    /// Value of the label `action` in the Prometheus metric.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Changes => "changes",
-            Self::Commit => "commit",
-            Self::Create => "create",
-            Self::Delete => "delete",
-            Self::Start => "start",
-        }
-    }
-}
-
 /// Measured step of a container's start. Some steps run at the same time. The steps from
 /// [`Step::Clone`] on are parts of [`Step::Shim`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The names are the values of the label `step` in the Prometheus metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumCount, EnumIter, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Step {
     /// Creating the network namespace.
     Namespace,
@@ -61,50 +45,20 @@ pub enum Step {
     /// Storing that the container runs.
     Record,
     /// Creating the init process in its new namespaces.
+    #[strum(serialize = "shim_clone")]
     Clone,
     /// Reading the OCI specification in the init process.
+    #[strum(serialize = "shim_specification")]
     Specification,
     /// Creating the cgroup and moving the init process into it.
+    #[strum(serialize = "shim_cgroup")]
     Cgroup,
     /// Mounting the root file system and everything below it.
+    #[strum(serialize = "shim_mounts")]
     Mounts,
     /// Setting the standard streams, resource limits and user of the init process.
+    #[strum(serialize = "shim_user")]
     User,
-}
-
-impl Step {
-    pub const ALL: [Self; 12] = [
-        Self::Namespace,
-        Self::Disk,
-        Self::Network,
-        Self::Shim,
-        Self::Files,
-        Self::Program,
-        Self::Record,
-        Self::Clone,
-        Self::Specification,
-        Self::Cgroup,
-        Self::Mounts,
-        Self::User,
-    ];
-
-    /// Value of the label `step` in the Prometheus metric.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Namespace => "namespace",
-            Self::Disk => "disk",
-            Self::Network => "network",
-            Self::Shim => "shim",
-            Self::Files => "files",
-            Self::Program => "program",
-            Self::Record => "record",
-            Self::Clone => "shim_clone",
-            Self::Specification => "shim_specification",
-            Self::Cgroup => "shim_cgroup",
-            Self::Mounts => "shim_mounts",
-            Self::User => "shim_user",
-        }
-    }
 }
 
 /// Histogram that counts durations by their length.
@@ -159,8 +113,8 @@ impl Histogram {
 /// All counters and histograms of the engine.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    actions: [Histogram; Action::ALL.len()],
-    steps: [Histogram; Step::ALL.len()],
+    actions: [Histogram; Action::COUNT],
+    steps: [Histogram; Step::COUNT],
     /// Number of health checks that ran.
     pub health_checks: AtomicU64,
     /// Number of health checks that failed.

@@ -5,6 +5,7 @@
 //! could start another writer of a task's data, so they send a [`Restraint`] with the task. The node checks the rest.
 
 use serde::{Deserialize, Serialize};
+use strum::EnumString;
 
 use crate::object::{Cluster, Task, TaskStatus};
 use crate::spec::{NodeRole, RestartCondition};
@@ -32,8 +33,9 @@ impl Restraint {
 }
 
 /// The nodes that store the secrets of their tasks, and the keys of routes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum SecretStorage {
     None,
     /// Managers without autolock, whose raft log has the secrets anyway.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use crate::id::NodeId;
 use crate::object::{Slot, Task};
@@ -27,8 +28,9 @@ impl Schedule {
 }
 
 /// The rule for a time that comes while the job is running. In a global job, it holds for each node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Overlap {
     #[default]
     Skip,
@@ -39,8 +41,9 @@ pub enum Overlap {
 }
 
 /// The rule for times at which the cluster had no leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Missed {
     /// One run makes up for all of these times.
     #[default]
@@ -141,8 +144,9 @@ impl Run {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum RunState {
     #[default]
     Running,
@@ -151,17 +155,6 @@ pub enum RunState {
     Failed,
     /// The next run has stopped this one.
     Replaced,
-}
-
-impl RunState {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Completed => "completed",
-            Self::Failed => "failed",
-            Self::Replaced => "replaced",
-        }
-    }
 }
 
 impl JobStatus {

@@ -1,10 +1,10 @@
 //! Receivers: the outside servers that hear of problems, or get heartbeats.
 
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use crate::backup::Hidden;
 use crate::id::ReceiverId;
@@ -36,6 +36,9 @@ impl Receiver {
 /// The kind of request that a receiver gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
+#[strum(parse_err_ty = String, parse_err_fn = unknown_form)]
 pub enum Form {
     #[default]
     Json,
@@ -46,35 +49,8 @@ pub enum Form {
     Heartbeat,
 }
 
-impl Form {
-    const ALL: [Self; 5] = [
-        Self::Json,
-        Self::Slack,
-        Self::Discord,
-        Self::Ntfy,
-        Self::Heartbeat,
-    ];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Json => "json",
-            Self::Slack => "slack",
-            Self::Discord => "discord",
-            Self::Ntfy => "ntfy",
-            Self::Heartbeat => "heartbeat",
-        }
-    }
-}
-
-impl FromStr for Form {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|form| form.as_str() == text);
-        found.ok_or_else(|| {
-            format!("invalid type {text:?}: expected json, slack, discord, ntfy or heartbeat")
-        })
-    }
+fn unknown_form(text: &str) -> String {
+    format!("invalid type {text:?}: expected json, slack, discord, ntfy or heartbeat")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumCount, EnumIter, IntoEnumIterator, IntoStaticStr};
 
 use crate::id::{ServiceId, TaskId};
 use crate::time::Timestamp;
@@ -12,8 +13,11 @@ use crate::time::Timestamp;
 pub const BOUNDS_MS: [u64; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
 /// The way in which a request, or an attempt at a task, has ended.
+/// Metrics and the access log show the names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(EnumCount, EnumIter, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Outcome {
     /// The status is below 400. The client may have left during the body.
     Success,
@@ -30,15 +34,6 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    pub const ALL: [Self; 6] = [
-        Self::Success,
-        Self::ClientError,
-        Self::ServerError,
-        Self::BrokenOff,
-        Self::Refused,
-        Self::Abandoned,
-    ];
-
     pub const fn of_status(status: u16) -> Self {
         match status {
             400..500 => Self::ClientError,
@@ -51,18 +46,6 @@ impl Outcome {
     pub const fn is_failure(self) -> bool {
         matches!(self, Self::ServerError | Self::BrokenOff | Self::Refused)
     }
-
-    /// Returns the name in metrics and in the access log.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Success => "success",
-            Self::ClientError => "client-error",
-            Self::ServerError => "server-error",
-            Self::BrokenOff => "broken-off",
-            Self::Refused => "refused",
-            Self::Abandoned => "abandoned",
-        }
-    }
 }
 
 /// The numbers of requests or attempts by their outcomes.
@@ -71,14 +54,14 @@ impl Outcome {
 pub struct Outcomes {
     /// Includes those that are still open.
     pub begun: u64,
-    /// In the order of [`Outcome::ALL`].
-    pub ended: [u64; Outcome::ALL.len()],
+    /// In the order of the variants of [`Outcome`].
+    pub ended: [u64; Outcome::COUNT],
 }
 
 impl Outcomes {
     /// Returns the counters of `count` requests that have begun and ended.
     pub fn of(outcome: Outcome, count: u64) -> Self {
-        let mut ended = [0; Outcome::ALL.len()];
+        let mut ended = [0; Outcome::COUNT];
         ended[outcome as usize] = count;
         Self {
             begun: count,
@@ -95,7 +78,7 @@ impl Outcomes {
     }
 
     pub fn failures(self) -> u64 {
-        let failures = Outcome::ALL.into_iter().filter(|one| one.is_failure());
+        let failures = Outcome::iter().filter(|one| one.is_failure());
         failures.fold(0, |sum, one| sum.saturating_add(self.get(one)))
     }
 

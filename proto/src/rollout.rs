@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use crate::id::{NodeId, ServiceId, TaskId};
 use crate::note::Note;
@@ -55,8 +56,9 @@ pub enum MoveReason {
 }
 
 /// The reason why an update is paused although it has not failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Hold {
     /// The canaries wait for their promotion.
     Canary,
@@ -153,8 +155,9 @@ pub struct Judgement {
 }
 
 /// The result of deploying a spec.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Outcome {
     /// No task has shown that the spec works.
     #[default]
@@ -164,19 +167,8 @@ pub enum Outcome {
     Good,
     Failed,
     /// A user has rolled the spec back, although it had not failed.
+    #[strum(serialize = "rolled back")]
     RolledBack,
-}
-
-impl Outcome {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unproven => "unproven",
-            Self::Unfinished => "unfinished",
-            Self::Good => "good",
-            Self::Failed => "failed",
-            Self::RolledBack => "rolled back",
-        }
-    }
 }
 
 /// The record of one spec of a service. Scaling makes no new revision.

@@ -1,9 +1,7 @@
 //! The states of a task, with the order and numbers of Swarm.
 
-use std::fmt;
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
+use strum::{EnumIter, EnumString, IntoStaticStr};
 
 /// The actual or desired state of a task. States are ordered, and a task never moves backwards.
 #[derive(
@@ -11,6 +9,9 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "lowercase")]
 #[repr(u16)]
+#[derive(strum::Display, EnumIter, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
+#[strum(parse_err_ty = UnknownTaskState, parse_err_fn = unknown)]
 pub enum TaskState {
     /// The task was created.
     #[default]
@@ -44,53 +45,9 @@ pub enum TaskState {
 }
 
 impl TaskState {
-    /// All states in order.
-    pub const ALL: [Self; 14] = [
-        Self::New,
-        Self::Pending,
-        Self::Assigned,
-        Self::Accepted,
-        Self::Preparing,
-        Self::Ready,
-        Self::Starting,
-        Self::Running,
-        Self::Complete,
-        Self::Shutdown,
-        Self::Failed,
-        Self::Rejected,
-        Self::Remove,
-        Self::Orphaned,
-    ];
-
     /// Returns whether the task has terminated, for any reason.
     pub fn is_terminal(self) -> bool {
         self > Self::Running
-    }
-
-    /// Returns the name of the state in the API and the command line.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::New => "new",
-            Self::Pending => "pending",
-            Self::Assigned => "assigned",
-            Self::Accepted => "accepted",
-            Self::Preparing => "preparing",
-            Self::Ready => "ready",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Complete => "complete",
-            Self::Shutdown => "shutdown",
-            Self::Failed => "failed",
-            Self::Rejected => "rejected",
-            Self::Remove => "remove",
-            Self::Orphaned => "orphaned",
-        }
-    }
-}
-
-impl fmt::Display for TaskState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 
@@ -101,28 +58,23 @@ pub struct UnknownTaskState {
     pub text: String,
 }
 
-impl FromStr for TaskState {
-    type Err = UnknownTaskState;
-
-    fn from_str(text: &str) -> Result<Self, UnknownTaskState> {
-        Self::ALL
-            .into_iter()
-            .find(|state| state.as_str() == text)
-            .ok_or_else(|| UnknownTaskState {
-                text: text.chars().take(80).collect(),
-            })
+fn unknown(text: &str) -> UnknownTaskState {
+    UnknownTaskState {
+        text: text.chars().take(80).collect(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use strum::IntoEnumIterator;
+
     use super::*;
 
     #[test]
     fn states_are_in_order_and_have_distinct_names() {
-        assert!(TaskState::ALL.windows(2).all(|pair| pair[0] < pair[1]));
-        for state in TaskState::ALL {
-            assert_eq!(state.as_str().parse(), Ok(state));
+        assert!(TaskState::iter().is_sorted());
+        for state in TaskState::iter() {
+            assert_eq!(state.into_str().parse(), Ok(state));
         }
 
         assert!("allocated".parse::<TaskState>().is_err());

@@ -1,55 +1,33 @@
 //! The supported ecosystems, and their rules for names.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumIter, EnumString, IntoEnumIterator, IntoStaticStr};
 
 /// A distribution, or the package registry of a language.
+/// The names are those in records, and those of the folders in OSV's bucket.
+#[derive(strum::Display, EnumIter, EnumString, IntoStaticStr)]
+#[strum(const_into_str)]
+#[strum(ascii_case_insensitive, parse_err_ty = String, parse_err_fn = unknown)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Ecosystem {
     Alpine,
+    #[strum(serialize = "crates.io")]
     Cargo,
     Debian,
     Go,
     Maven,
+    #[strum(serialize = "npm")]
     Npm,
     Packagist,
+    #[strum(serialize = "PyPI")]
     PyPi,
     RubyGems,
     Ubuntu,
 }
 
 impl Ecosystem {
-    pub const ALL: [Self; 10] = [
-        Self::Alpine,
-        Self::Cargo,
-        Self::Debian,
-        Self::Go,
-        Self::Maven,
-        Self::Npm,
-        Self::Packagist,
-        Self::PyPi,
-        Self::RubyGems,
-        Self::Ubuntu,
-    ];
-
-    /// Returns the name in records, which is also the folder in OSV's bucket.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Alpine => "Alpine",
-            Self::Cargo => "crates.io",
-            Self::Debian => "Debian",
-            Self::Go => "Go",
-            Self::Maven => "Maven",
-            Self::Npm => "npm",
-            Self::Packagist => "Packagist",
-            Self::PyPi => "PyPI",
-            Self::RubyGems => "RubyGems",
-            Self::Ubuntu => "Ubuntu",
-        }
-    }
-
     /// Returns the form of a package's name in which all its spellings are equal.
     pub(crate) fn normalize(self, name: &str) -> String {
         match self {
@@ -64,22 +42,9 @@ impl Ecosystem {
     }
 }
 
-impl fmt::Display for Ecosystem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Ecosystem {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let is_named = |one: &Self| one.as_str().eq_ignore_ascii_case(text);
-        Self::ALL.into_iter().find(is_named).ok_or_else(|| {
-            let names = Self::ALL.map(Self::as_str).join(", ");
-            format!("unknown ecosystem {text:?}: expected one of {names}")
-        })
-    }
+fn unknown(text: &str) -> String {
+    let names = Vec::from_iter(Ecosystem::iter().map(<&str>::from)).join(", ");
+    format!("unknown ecosystem {text:?}: expected one of {names}")
 }
 
 /// An ecosystem with its release. Within a scope, a name and a version identify a package.

@@ -1,6 +1,7 @@
 //! The faults of a node that works without a manager. `info` and `problems` show them, too.
 
 use shoal_proto::time::Timestamp;
+use strum::IntoStaticStr;
 
 use crate::certificate::Validity;
 use crate::check::{ALONE, ALONE_KEYS, ALONE_TASK, CERTIFICATE_EXPIRED, Check};
@@ -34,12 +35,14 @@ pub struct Alone {
 }
 
 /// The source of the assignments by which the node works.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Assignments {
     #[default]
     Session,
     Stored,
     /// The node has none, for this reason.
+    #[strum(serialize = "none")]
     Missing(String),
 }
 
@@ -50,7 +53,8 @@ pub struct Task {
     pub restarts: u32,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum TaskState {
     Running,
     Starting,
@@ -68,16 +72,6 @@ pub struct Fault {
     pub finding: Finding,
 }
 
-impl TaskState {
-    pub const fn as_str(&self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Starting => "starting",
-            Self::Down(_) => "down",
-        }
-    }
-}
-
 impl Task {
     fn describe(&self) -> String {
         let restarts = match self.restarts {
@@ -85,7 +79,7 @@ impl Task {
             1 => " after 1 restart".to_owned(),
             count => format!(" after {count} restarts"),
         };
-        format!("{} is {}{restarts}", self.name, self.state.as_str())
+        format!("{} is {}{restarts}", self.name, self.state.into_str())
     }
 }
 

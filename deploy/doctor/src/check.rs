@@ -212,7 +212,7 @@ mod tests {
     fn the_manual_lists_every_check() {
         let page = include_str!("../../docs/monitor/doctor.md");
         for check in ALL {
-            let row = format!("| `{}` | {} |", check.id, check.severity.as_str());
+            let row = format!("| `{}` | {} |", check.id, check.severity.into_str());
             assert!(page.contains(&row), "{row}");
         }
     }

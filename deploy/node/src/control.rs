@@ -10,13 +10,15 @@ use shoal_manager::ca::CaConfig;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, ImagePolicy};
+use strum::IntoStaticStr;
 
 /// Warning for a node whose folder `cluster` was removed while it had tasks.
 pub const STRAY_TASKS: &str = "this node is in no cluster but has containers of tasks, which the cluster may have \
     started elsewhere, too: put the folder `cluster` back, join again, or remove them with `swarm leave --force`";
 
 /// Membership of this node in a cluster, in Docker's words.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum LocalNodeState {
     /// The node is not in a cluster.
     #[default]
@@ -29,19 +31,6 @@ pub enum LocalNodeState {
     Error,
     /// The node is a manager whose store waits for the unlock key.
     Locked,
-}
-
-impl LocalNodeState {
-    /// Returns `inactive`, `pending`, `active`, `error` or `locked`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Inactive => "inactive",
-            Self::Pending => "pending",
-            Self::Active => "active",
-            Self::Error => "error",
-            Self::Locked => "locked",
-        }
-    }
 }
 
 /// A manager that this node can connect to.

@@ -666,11 +666,7 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
 }
 
 async fn follow(core: &Core, agent: &AgentHandle, info: &SessionInfo) -> Result<(), String> {
-    let wanted = match info.desired_role.as_str() {
-        "manager" => NodeRole::Manager,
-        "worker" => NodeRole::Worker,
-        _ => core.identity.role(),
-    };
+    let wanted = info.desired_role.parse().unwrap_or(core.identity.role());
     if info.connected && wanted != core.identity.role() {
         ca_client::renew(&core.identity, &core.paths(), Duration::from_secs(5))
             .await

@@ -151,16 +151,16 @@ fn of_certificate(action: &'static str, host: &str, detail: (&str, String)) -> C
 
 fn attribute(fact: Fact<'_>, suffix: &str) -> Option<(String, String)> {
     let (key, value) = match fact {
-        Fact::Availability(availability) => ("availability", availability.as_str().to_owned()),
-        Fact::Role(role) => ("role", role.as_str().to_owned()),
-        Fact::State(state) => ("state", state.as_str().to_owned()),
+        Fact::Availability(availability) => ("availability", availability.into_str().to_owned()),
+        Fact::Role(role) => ("role", role.into_str().to_owned()),
+        Fact::State(state) => ("state", state.into_str().to_owned()),
         Fact::Suspect(is_suspect) => ("suspect", is_suspect.to_string()),
         Fact::DiskPressure(is_full) => ("diskpressure", is_full.to_string()),
         Fact::Image(image) => ("image", image.to_owned()),
         Fact::Replicas(replicas) => ("replicas", replicas?.to_string()),
-        Fact::Update(state) => ("updatestate", state?.as_str().to_owned()),
+        Fact::Update(state) => ("updatestate", state?.into_str().to_owned()),
         Fact::JobIteration(number) => ("jobiteration", number.to_string()),
-        Fact::JobState(state) => ("jobstate", state?.as_str().to_owned()),
+        Fact::JobState(state) => ("jobstate", state?.into_str().to_owned()),
         Fact::Subnets(subnets) => {
             let texts = Vec::from_iter(subnets?.ipv4().map(|one| one.subnet.to_string()));
             ("subnets", texts.join(","))

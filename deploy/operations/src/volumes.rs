@@ -29,7 +29,7 @@ fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
         node_id: volume.node.to_string(),
         node: volume.node_name.to_string(),
         state: shown_state(state),
-        urgency: volume_urgency(store, volume, state).as_str().to_owned(),
+        urgency: volume_urgency(store, volume, state).into_str().to_owned(),
         message,
         services: services.map(|service| service.spec.name.clone()).collect(),
         is_needed: store.is_volume_needed(volume),

@@ -1,25 +1,18 @@
 //! Plans `machine add`: which machine founds the cluster, and which role each of the others gets.
 
 use shoal_api_types::{Labels, Node};
+use strum::IntoStaticStr;
 
 use crate::{LOGIN_LABEL, is_manager, name_of};
 
 /// The number of managers that survives the loss of one.
 const MANAGERS: usize = 3;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Role {
     Manager,
     Worker,
-}
-
-impl Role {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Manager => "manager",
-            Self::Worker => "worker",
-        }
-    }
 }
 
 /// A machine that the user has named.
@@ -178,7 +171,7 @@ mod tests {
             } else {
                 Worker
             };
-            node.spec.role = role.as_str().to_owned();
+            node.spec.role = role.into_str().to_owned();
             node
         };
         managers.chars().chain(workers.chars()).map(node).collect()

@@ -74,7 +74,7 @@ impl Facts {
                 "package" => facts.is_package = true,
                 "staged" => facts.staged = Some(text),
                 "membership" => facts.has_membership = true,
-                "marker" => facts.marker = Marker::named(value),
+                "marker" => facts.marker = value.parse().ok(),
                 "system-folder" => facts.system_folders.push(text),
                 _ => {}
             }

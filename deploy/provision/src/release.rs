@@ -1,9 +1,13 @@
 //! A release: the folder that `deploy/package` writes, with a program and a package for each architecture.
 
+use strum::IntoStaticStr;
+
 /// The file with the digests, in the format of `sha256sum`.
 pub const DIGESTS: &str = "SHA256SUMS";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The names are Debian's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Architecture {
     Amd64,
     Arm64,
@@ -16,14 +20,6 @@ impl Architecture {
             "x86_64" => Some(Self::Amd64),
             "aarch64" => Some(Self::Arm64),
             _ => None,
-        }
-    }
-
-    /// Returns Debian's name.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
         }
     }
 }
@@ -66,12 +62,12 @@ impl Listing {
     }
 
     pub fn program(&self, architecture: Architecture) -> Option<&File> {
-        let name = format!("shoal-{}", architecture.as_str());
+        let name = format!("shoal-{}", architecture.into_str());
         self.files.iter().find(|file| file.name == name)
     }
 
     pub fn package(&self, architecture: Architecture) -> Option<&File> {
-        let end = format!("_{}.deb", architecture.as_str());
+        let end = format!("_{}.deb", architecture.into_str());
         self.files.iter().find(|file| file.name.ends_with(&end))
     }
 }

@@ -2,6 +2,7 @@
 
 use shoal_api_types::Node;
 use shoal_proto::level::{OLDEST_LEVEL, release_of};
+use strum::{EnumIter, EnumString, IntoStaticStr};
 
 use crate::name_of;
 
@@ -42,7 +43,8 @@ pub fn check_levels(level: u32, nodes: &[Node]) -> Result<(), TooOld> {
 }
 
 /// The state of a machine in an unfinished upgrade. The machine stores it as the name of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumIter, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Marker {
     /// The new program is on trial. The guard returns unless a client confirms it.
     Armed,
@@ -52,26 +54,6 @@ pub enum Marker {
 }
 
 impl Marker {
-    pub const ALL: [Self; 4] = [
-        Self::Armed,
-        Self::Confirmed,
-        Self::Returning,
-        Self::Returned,
-    ];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Armed => "armed",
-            Self::Confirmed => "confirmed",
-            Self::Returning => "returning",
-            Self::Returned => "returned",
-        }
-    }
-
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|marker| marker.as_str() == name)
-    }
-
     /// Returns whether the daemon may be broken, because nobody has yet seen it work.
     pub fn is_on_trial(self) -> bool {
         matches!(self, Self::Armed | Self::Returning)

@@ -288,7 +288,7 @@ pub(super) fn inspect(
         graph_driver: graph_driver(
             layers,
             &image.record.layers,
-            inner.snapshots.driver().name(),
+            inner.snapshots.driver().into_str(),
         ),
         root_fs: RootFs {
             kind: "layers".to_owned(),

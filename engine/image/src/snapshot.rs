@@ -55,6 +55,7 @@ pub(crate) use init::EMPTY as EMPTY_LAYER;
 
 use rootfs::probe;
 use shoal_host::rootfs::{RootfsKind, RootfsMount};
+use strum::IntoStaticStr;
 
 /// Options of a new root file system.
 #[derive(Debug, Clone, Default)]
@@ -87,24 +88,18 @@ pub struct SnapshotUsage {
 }
 
 /// Method of combining an image's layers with a container's changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The names are Docker's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum SnapshotDriver {
     /// The layers are mounted with overlayfs.
+    #[strum(serialize = "overlay2")]
     Overlay,
     /// Each container gets a full copy of the image. Used on file systems that overlayfs does not
     /// support for its writable layer.
+    #[strum(serialize = "vfs")]
     Copy,
-}
-
-impl SnapshotDriver {
-    /// Returns Docker's name for this storage driver.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Overlay => "overlay2",
-            Self::Copy => "vfs",
-        }
-    }
 }
 
 /// Content of `snapshot.json`.
@@ -707,7 +702,7 @@ impl Snapshots {
 
     /// Returns the storage driver and the directories of a container, for `docker inspect`.
     pub fn graph_driver(&self, container: &str) -> GraphDriver {
-        let name = self.inner.driver.name().to_owned();
+        let name = self.inner.driver.into_str().to_owned();
         let Ok(record) = self.inner.record(container) else {
             return GraphDriver { data: None, name };
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use shoal_proto::error::{Failure, chain};
+use strum::IntoStaticStr;
 
 use crate::catalog::Catalog;
 use crate::digest::Digest;
@@ -21,24 +22,14 @@ pub enum Depth {
 }
 
 /// Kind of a damaged part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Part {
     Configuration,
     Manifest,
+    #[strum(serialize = "packed layer")]
     PackedLayer,
     Layer,
-}
-
-impl Part {
-    /// Returns the name for messages.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Configuration => "configuration",
-            Self::Manifest => "manifest",
-            Self::PackedLayer => "packed layer",
-            Self::Layer => "layer",
-        }
-    }
 }
 
 /// A damaged part of an image.
@@ -167,7 +158,7 @@ pub(super) fn ensure_readable(inner: &Inner, id: &Digest, name: &str) -> Result<
         .iter()
         .find(|one| is_needed(one.part) && !one.restored);
     lost.map_or(Ok(()), |one| {
-        Err(damaged(name, one.part.name(), &one.digest, ""))
+        Err(damaged(name, one.part.into_str(), &one.digest, ""))
     })
 }
 

@@ -128,7 +128,7 @@ impl Core {
         }
         let mut warnings = Vec::from_iter(ignored_options(&request));
         let options = request.options.get_or_insert_default();
-        let defaults = self.options.local.driver_options.get(driver.as_str());
+        let defaults = self.options.local.driver_options.get(driver.into_str());
         for (name, value) in defaults.into_iter().flatten() {
             options.entry(name.clone()).or_insert_with(|| value.clone());
         }

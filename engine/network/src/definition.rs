@@ -17,6 +17,7 @@ use super::layout::{self, Layout, RequestedSubnet, read_subnets};
 use super::macvlan::Macvlan;
 use super::macvlan::parents::Parent;
 use shoal_model::network::NetworkCreate;
+use strum::IntoStaticStr;
 
 /// Name of the network through which containers on overlay networks reach addresses outside the
 /// cluster.
@@ -45,8 +46,10 @@ pub(super) const BRIDGE_OPTIONS: &[&str] = &[
 ];
 
 /// Driver of a local network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The names are those of Docker's API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub(super) enum Driver {
     /// Connects containers through a Linux bridge.
     Bridge,
@@ -56,18 +59,6 @@ pub(super) enum Driver {
     Macvlan,
     /// Provides no network.
     Null,
-}
-
-impl Driver {
-    /// Returns the name of the driver in Docker's API.
-    pub(super) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Bridge => "bridge",
-            Self::Host => "host",
-            Self::Macvlan => "macvlan",
-            Self::Null => "null",
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::error::Failure;
+use strum::EnumString;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, EnumString)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum GatewayMode {
     /// The outside knows only the host's addresses, and reaches only published ports.
     #[default]
@@ -30,14 +32,13 @@ pub(super) struct GatewayModes {
 impl GatewayModes {
     /// Reads the driver options of a network. Errors have dockerd's message.
     pub(super) fn read(options: &BTreeMap<String, String>) -> Result<Self, Failure> {
-        let read = |name: &str| match options.get(name).map_or("nat", String::as_str) {
-            "nat" => Ok(GatewayMode::Nat),
-            "nat-unprotected" => Ok(GatewayMode::NatUnprotected),
-            "routed" => Ok(GatewayMode::Routed),
-            "isolated" => Ok(GatewayMode::Isolated),
-            value => Err(Failure::invalid(format!(
-                "failed to parse {name} value: {value} (unknown gateway mode {value})"
-            ))),
+        let read = |name: &str| {
+            let value = options.get(name).map_or("nat", String::as_str);
+            value.parse().map_err(|_| {
+                Failure::invalid(format!(
+                    "failed to parse {name} value: {value} (unknown gateway mode {value})"
+                ))
+            })
         };
         Ok(Self {
             ipv4: read("com.docker.network.bridge.gateway_mode_ipv4")?,

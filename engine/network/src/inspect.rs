@@ -28,7 +28,7 @@ impl LocalNetwork {
             id: self.id.clone(),
             created: self.created.to_string(),
             scope: "local".to_owned(),
-            driver: self.driver.as_str().to_owned(),
+            driver: self.driver.into_str().to_owned(),
             enable_ipv4: layout.is_none_or(|layout| layout.has(IpVersion::V4)),
             enable_ipv6: layout.is_some_and(|layout| layout.has(IpVersion::V6)),
             ipam: Ipam {
@@ -104,7 +104,7 @@ pub(super) fn passes(
         }
     }
 
-    Ok(filters.matches_exactly("driver", network.driver.as_str())
+    Ok(filters.matches_exactly("driver", network.driver.into_str())
         && filters.matches_exactly("scope", "local")
         && filters.matches("id", &network.id)
         && filters.matches("name", &network.name)

@@ -233,7 +233,7 @@ pub(crate) fn describe_damage(damage: &Damage) -> String {
     };
     format!(
         "{} {} was damaged{end}",
-        damage.part.name(),
+        damage.part.into_str(),
         damage.digest.short()
     )
 }

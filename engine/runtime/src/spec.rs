@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_host::remap::IdMap;
+use strum::{EnumString, IntoStaticStr};
 
 pub use build::build;
 pub(crate) use mounts::{INIT_PATH, REPLACEABLE_IN_PROC};
@@ -181,8 +182,10 @@ pub enum MountKind {
 
 /// Propagation of later mounts between the host and a container. The kinds with the prefix `R`
 /// apply not only to the mount itself, but also to all mounts below it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The names are mount options, such as `rprivate`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, EnumString, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Propagation {
     /// Later mounts do not propagate.
     Private,
@@ -193,34 +196,6 @@ pub enum Propagation {
     /// Later mounts on either side appear on both sides.
     Shared,
     RShared,
-}
-
-impl Propagation {
-    /// Returns the mount option, such as `rprivate`.
-    pub fn option(self) -> &'static str {
-        match self {
-            Self::Private => "private",
-            Self::RPrivate => "rprivate",
-            Self::Slave => "slave",
-            Self::RSlave => "rslave",
-            Self::Shared => "shared",
-            Self::RShared => "rshared",
-        }
-    }
-
-    /// Returns the propagation for a mount option, such as `rprivate`.
-    pub fn parse(name: &str) -> Option<Self> {
-        [
-            Self::Private,
-            Self::RPrivate,
-            Self::Slave,
-            Self::RSlave,
-            Self::Shared,
-            Self::RShared,
-        ]
-        .into_iter()
-        .find(|one| one.option() == name)
-    }
 }
 
 /// A resource limit of a process.

@@ -14,6 +14,7 @@ use shoal_proto::time::Timestamp;
 use super::lifecycle::Phase;
 use crate::health::HealthStatus;
 use shoal_model::{Filters, WaitResponse};
+use strum::EnumString;
 
 pub use super::attach::{AttachInput, InputState};
 
@@ -219,7 +220,8 @@ impl std::fmt::Debug for AttachStreams {
 }
 
 /// State change that a client waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum WaitCondition {
     /// The container is not running. A wait on a stopped container returns at once.
     #[default]
@@ -234,10 +236,10 @@ impl WaitCondition {
     /// Parses the `condition` parameter of the API. An empty string means `not-running`.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         match text {
-            "" | "not-running" => Ok(Self::NotRunning),
-            "next-exit" => Ok(Self::NextExit),
-            "removed" => Ok(Self::Removed),
-            other => Err(Failure::invalid(format!("invalid condition: \"{other}\""))),
+            "" => Ok(Self::NotRunning),
+            other => other
+                .parse()
+                .map_err(|_| Failure::invalid(format!("invalid condition: \"{other}\""))),
         }
     }
 }

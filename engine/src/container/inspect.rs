@@ -48,7 +48,7 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
         },
         name: format!("/{}", record.name),
         restart_count: record.state.restart_count,
-        driver: inner.snapshots.driver().name().to_owned(),
+        driver: inner.snapshots.driver().into_str().to_owned(),
         platform: "linux".to_owned(),
         mount_label: String::new(),
         process_label: String::new(),
@@ -94,7 +94,7 @@ fn config(record: &Record) -> ContainerConfig {
 fn state(state: &State, health: Option<Health>, oom_kills: u64) -> ContainerState {
     use super::lifecycle::Phase;
     ContainerState {
-        status: state.phase.as_str().to_owned(),
+        status: state.phase.into_str().to_owned(),
         running: state.phase.is_running(),
         paused: state.phase == Phase::Paused,
         restarting: state.phase == Phase::Restarting,

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
 
 use shoal_model::RestartPolicy;
+use strum::IntoStaticStr;
 
 /// Delay before the first restart by the restart policy.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -32,6 +33,8 @@ const SHORTEST_LIFE: Duration = Duration::from_millis(500);
 /// Phase of a container's life, with the names that Docker uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Phase {
     /// The container was created and has never run.
     #[default]
@@ -49,19 +52,6 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Returns the name of the phase in Docker's API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Restarting => "restarting",
-            Self::Removing => "removing",
-            Self::Exited => "exited",
-            Self::Dead => "dead",
-        }
-    }
-
     /// Returns whether a container in this phase has a process.
     pub const fn has_process(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
@@ -208,7 +198,7 @@ impl IntoIterator for Commands {
 
 /// Error for an input that is not possible in the container's phase. The state does not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not possible while the container is {}", phase.as_str())]
+#[error("not possible while the container is {}", phase.into_str())]
 pub struct Refusal {
     /// Phase of the container when the input arrived.
     pub phase: Phase,

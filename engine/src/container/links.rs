@@ -262,7 +262,7 @@ fn variables(own: &str, linked: &Linked) -> Vec<String> {
 
     let mut exposed: Vec<(u16, &str)> = exposed
         .flat_map(|(first, last, protocol)| {
-            (first..=last).map(move |port| (port, ports::protocol_name(protocol)))
+            (first..=last).map(move |port| (port, protocol.into_str()))
         })
         .collect();
 

@@ -130,7 +130,9 @@ impl<'a> Selection<'a> {
             && self.id_matches(&record.id)
             && self.name_matches(&record.name)
             && self.filters.matches_labels("label", &record.config.labels)
-            && self.filters.matches_exactly("status", state.phase.as_str())
+            && self
+                .filters
+                .matches_exactly("status", state.phase.into_str())
             && self
                 .filters
                 .matches_exactly("health", if health.is_empty() { "none" } else { health })
@@ -249,7 +251,7 @@ pub fn summarize(record: &Record, image: String, health: &str, now: Timestamp) -
         size_rw: 0,
         size_root_fs: 0,
         labels: record.config.labels.clone(),
-        state: state.phase.as_str().to_owned(),
+        state: state.phase.into_str().to_owned(),
         status: status::describe(state, health, now),
         host_config: SummaryHostConfig {
             network_mode: record.host_config.network_mode.clone(),

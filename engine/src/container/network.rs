@@ -253,7 +253,7 @@ pub(crate) async fn namespace(
                 return Err(Failure::conflict(format!(
                     "cannot join network namespace of a non running container: container {} is {}",
                     other.record().name,
-                    phase.as_str()
+                    phase.into_str()
                 )));
             }
             let other = owner(inner, &other);

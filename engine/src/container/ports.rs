@@ -18,28 +18,12 @@ pub type PublishedMap = BTreeMap<String, Option<Vec<PortBinding>>>;
 pub fn parse_port(text: &str) -> Result<(u16, u16, Protocol), Failure> {
     let invalid = || Failure::invalid(format!("invalid port specification: \"{text}\""));
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let protocol = parse_protocol(protocol).ok_or_else(invalid)?;
+    let protocol = protocol.to_ascii_lowercase();
+    let protocol = protocol.parse().map_err(|_| invalid())?;
     let (first, last) = parse_range(numbers)
         .filter(|(first, _)| *first > 0)
         .ok_or_else(invalid)?;
     Ok((first, last, protocol))
-}
-
-fn parse_protocol(text: &str) -> Option<Protocol> {
-    match text.to_ascii_lowercase().as_str() {
-        "tcp" => Some(Protocol::Tcp),
-        "udp" => Some(Protocol::Udp),
-        "sctp" => Some(Protocol::Sctp),
-        _ => None,
-    }
-}
-
-pub const fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    }
 }
 
 fn parse_range(text: &str) -> Option<(u16, u16)> {
@@ -167,7 +151,7 @@ pub fn published_map<'a>(
         .collect();
 
     for port in published {
-        let key = format!("{}/{}", port.container_port, protocol_name(port.protocol));
+        let key = format!("{}/{}", port.container_port, port.protocol.into_str());
         let binding = PortBinding {
             host_ip: port.host_ip.to_string(),
             // As in dockerd, a port that is reached at the container's own address has no host port.
@@ -201,7 +185,7 @@ pub fn summary(ports: &PublishedMap) -> Vec<Port> {
         let Ok((private_port, _, protocol)) = parse_port(port) else {
             continue;
         };
-        let kind = protocol_name(protocol).to_owned();
+        let kind = protocol.into_str().to_owned();
         match bindings.as_deref() {
             None | Some([]) => list.push(Port {
                 private_port,

@@ -25,6 +25,7 @@ use shoal_image::Digest;
 use shoal_model::{
     ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint, OwnFile,
 };
+use strum::IntoStaticStr;
 
 pub(crate) const RECORD_FILE: &str = "config.json";
 /// Name that the record gets when the removal of the container begins.
@@ -120,8 +121,10 @@ pub struct PlacedFile {
 }
 
 /// Type of a mount's source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The names are those of Docker's API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum MountKind {
     /// A path on the host.
     Bind,
@@ -129,18 +132,6 @@ pub enum MountKind {
     Tmpfs,
     /// The file system of another image.
     Image,
-}
-
-impl MountKind {
-    /// Returns the name of the mount type in Docker's API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Bind => "bind",
-            Self::Volume => "volume",
-            Self::Tmpfs => "tmpfs",
-            Self::Image => "image",
-        }
-    }
 }
 
 /// One mount of a container.
@@ -243,7 +234,7 @@ impl MountRecord {
     /// Returns the mount as `inspect` shows it.
     pub fn point(&self) -> MountPoint {
         MountPoint {
-            kind: self.kind.as_str().to_owned(),
+            kind: self.kind.into_str().to_owned(),
             name: self.volume.clone(),
             source: self.source.clone(),
             destination: self.destination.clone(),

@@ -299,9 +299,10 @@ fn one_mount(mount: &ResolvedMount) -> Result<MountInput, Failure> {
                 // As in dockerd, a volume shows what the host mounts in it later.
                 "" if record.kind == MountKind::Volume => Some(Propagation::RSlave),
                 "" => None,
-                name => Some(Propagation::parse(name).ok_or_else(|| {
-                    Failure::invalid(format!("invalid propagation mode: {name}"))
-                })?),
+                name => {
+                    let invalid = |_| Failure::invalid(format!("invalid propagation mode: {name}"));
+                    Some(name.parse().map_err(invalid)?)
+                }
             },
             read_only_non_recursive: record.writable_below,
         },

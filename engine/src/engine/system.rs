@@ -44,7 +44,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         containers_paused: paused,
         containers_stopped: stopped,
         images: inner.images.count(),
-        driver: inner.snapshots.driver().name().to_owned(),
+        driver: inner.snapshots.driver().into_str().to_owned(),
         driver_status: vec![
             ("Backing Filesystem".to_owned(), backing_file_system(inner)),
             ("Supports d_type".to_owned(), "true".to_owned()),

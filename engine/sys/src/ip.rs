@@ -1,13 +1,14 @@
 //! The two versions of IP, and the forms in which the kernel takes their addresses.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// An address family.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 pub enum IpVersion {
     #[default]
+    #[strum(serialize = "IPv4")]
     V4,
+    #[strum(serialize = "IPv6")]
     V6,
 }
 
@@ -68,15 +69,6 @@ impl IpVersion {
             Self::V4 => IpAddr::from([a, b, c, d]),
             Self::V6 => IpAddr::from(number.to_be_bytes()),
         }
-    }
-}
-
-impl fmt::Display for IpVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::V4 => "IPv4",
-            Self::V6 => "IPv6",
-        })
     }
 }
 

@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use strum::IntoStaticStr;
+
 use crate::ip::IpVersion;
 
 mod difference;
@@ -194,7 +196,8 @@ pub enum Verdict {
 }
 
 /// Type of a base chain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Purpose {
     /// Accepts or discards packets.
     Filter,
@@ -206,7 +209,8 @@ pub enum Purpose {
 }
 
 /// Point in the path of a packet at which a base chain runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Hook {
     /// After the packet was received, before routing.
     Prerouting,

@@ -368,7 +368,7 @@ impl World {
                 service
                     .update_status
                     .as_ref()
-                    .map(|status| status.state.as_str())
+                    .map(|status| status.state.into_str())
             })
             .unwrap_or("none")
     }

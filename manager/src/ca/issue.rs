@@ -66,12 +66,10 @@ fn changed() -> Status {
 
 fn availability_of(text: &str) -> Result<Availability, Status> {
     match text {
-        "" | "active" => Ok(Availability::Active),
-        "pause" => Ok(Availability::Pause),
-        "drain" => Ok(Availability::Drain),
-        other => Err(Status::invalid_argument(format!(
-            "invalid availability {other:?}"
-        ))),
+        "" => Ok(Availability::Active),
+        other => other
+            .parse()
+            .map_err(|_| Status::invalid_argument(format!("invalid availability {other:?}"))),
     }
 }
 
@@ -145,7 +143,7 @@ impl Inner {
         }
         Ok(IssueCertificateResponse {
             node_id: first.grant.node.to_string(),
-            role: first.grant.role.as_str().to_owned(),
+            role: first.grant.role.into_str().to_owned(),
             certificate_chain_pem: certificate,
             root_pem,
             data_path_port: first.before.pools.data_path_port.into(),

@@ -147,7 +147,7 @@ impl Common {
             heartbeat_period_ms: self.heartbeat_period_ms,
             managers: managers().map(|one| one.addr.to_string()).collect(),
             manager_ids: managers().map(|one| one.node_id.to_string()).collect(),
-            desired_role: own.role.as_str().to_owned(),
+            desired_role: own.role.into_str().to_owned(),
             root_pem: self.root_pem.clone(),
             renewal_spread_ms: self.renewal_spread_ms,
             certificate_expiry_ms: self.certificate_expiry_ms,

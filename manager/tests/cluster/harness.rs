@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     pub(crate) async fn wait_node(&self, id: NodeId, state: NodeState) -> Arc<Node> {
-        eventually(&format!("node {id} {}", state.as_str()), async || {
+        eventually(&format!("node {id} {}", state.into_str()), async || {
             self.node(id)
                 .await
                 .filter(|node| node.status.state == state)

@@ -119,7 +119,7 @@ pub async fn join_over(
     let message = IssueCertificateRequest {
         csr_pem,
         token: request.token.to_string(),
-        availability: request.availability.as_str().to_owned(),
+        availability: request.availability.into_str().to_owned(),
         last_certificate_pem: String::new(),
         level: request.level,
         call_back,

@@ -1,6 +1,7 @@
 //! The checks of a repository, and their results.
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use crate::time::Timestamp;
 
@@ -8,6 +9,8 @@ use crate::time::Timestamp;
 pub const PARTS: u8 = 13;
 
 /// The weekly checks of a target.
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Checks {
     None,
@@ -19,14 +22,6 @@ pub enum Checks {
 
 impl Checks {
     pub const ALL: [Self; 3] = [Self::Data, Self::Structure, Self::None];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Structure => "structure",
-            Self::Data => "data",
-        }
-    }
 }
 
 /// The data that a check reads. Every check reads the structure.

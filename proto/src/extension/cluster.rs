@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{BOOT_ALONE, access, images, routes};
-use crate::alone::SecretStorage;
 use crate::bandwidth::Rate;
 use crate::boolean;
 use crate::encryption::DEFAULT_PORT;
@@ -293,12 +292,7 @@ fn set_drain_deadline(spec: &mut ClusterSpec, text: &str) -> Option<()> {
 }
 
 fn set_secret_storage(spec: &mut ClusterSpec, text: &str) -> Option<()> {
-    spec.secret_storage = Some(match text.to_ascii_lowercase().as_str() {
-        "none" => SecretStorage::None,
-        "managers" => SecretStorage::Managers,
-        "all" => SecretStorage::All,
-        _ => return None,
-    });
+    spec.secret_storage = Some(text.to_ascii_lowercase().parse().ok()?);
     Some(())
 }
 

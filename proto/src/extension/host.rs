@@ -213,12 +213,7 @@ impl HostOptions {
 }
 
 pub(super) fn set_service_privileges(spec: &mut ClusterSpec, text: &str) -> Option<()> {
-    spec.service_privileges = Some(match text.to_ascii_lowercase().as_str() {
-        "none" => ServicePrivileges::None,
-        "devices" => ServicePrivileges::Devices,
-        "all" => ServicePrivileges::All,
-        _ => return None,
-    });
+    spec.service_privileges = Some(text.to_ascii_lowercase().parse().ok()?);
     Some(())
 }
 
@@ -403,7 +398,7 @@ mod tests {
             (DEVICE_WRITE_BPS, "/dev/sda:1mb", "none"),
         ] {
             let needed = options(label, value).unwrap().unwrap().needed_privileges();
-            assert_eq!(needed.unwrap_or_default().0.as_str(), expected, "{value}");
+            assert_eq!(needed.unwrap_or_default().0.into_str(), expected, "{value}");
         }
         assert_eq!(options(PRIVILEGED, "false"), Ok(None));
     }

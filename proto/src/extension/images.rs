@@ -85,12 +85,7 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn set_enforcement(spec: &mut ClusterSpec, text: &str) -> Option<()> {
-    spec.image_policy.enforcement = match text.to_ascii_lowercase().as_str() {
-        "off" => Enforcement::Off,
-        "warn" => Enforcement::Warn,
-        "refuse" => Enforcement::Refuse,
-        _ => return None,
-    };
+    spec.image_policy.enforcement = text.to_ascii_lowercase().parse().ok()?;
     Some(())
 }
 

@@ -55,7 +55,7 @@ impl Selector {
         let (number, protocol) = match text.split_once('/') {
             Some((number, name)) => {
                 let mut all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
-                let found = all.find(|one| one.as_str().eq_ignore_ascii_case(name));
+                let found = all.find(|one| one.into_str().eq_ignore_ascii_case(name));
                 (number, Some(found?))
             }
             None => (text, None),
@@ -68,7 +68,7 @@ impl Selector {
     }
 
     fn selects(self, published: u16, protocol: &str) -> bool {
-        self.published == published && self.protocol.is_none_or(|one| one.as_str() == protocol)
+        self.published == published && self.protocol.is_none_or(|one| one.into_str() == protocol)
     }
 }
 
@@ -125,13 +125,13 @@ fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let entries = PublishOn::parse(text)?;
     let ports = &mut spec.endpoint.ports;
     for port in ports.iter_mut() {
-        port.scopes = entries.scopes(port.published, port.protocol.as_str());
+        port.scopes = entries.scopes(port.published, port.protocol.into_str());
     }
 
     let is_published = |selector: Selector| {
         ports
             .iter()
-            .any(|port| selector.selects(port.published, port.protocol.as_str()))
+            .any(|port| selector.selects(port.published, port.protocol.into_str()))
     };
     let mut selectors = entries.0.iter().filter_map(|(selector, _)| *selector);
     (selectors.all(is_published) && ports.iter().all(|port| port.scopes.len() <= MAX_SCOPES))

@@ -7,7 +7,7 @@ use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{backups, host, ports, routes};
 use crate::boolean;
 use crate::job::{Missed, Overlap};
-use crate::spec::{Labels, ServiceSpec, VolumeAffinity};
+use crate::spec::{Labels, ServiceSpec};
 
 /// The cluster has a setting with this label, too.
 pub const BOOT_ALONE: &str = "shoal.boot-alone";
@@ -216,13 +216,7 @@ const JOBS: Group<ServiceSpec> = Group {
 };
 
 fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    spec.volume_affinity = Some(match text.to_ascii_lowercase().as_str() {
-        "follow" => VolumeAffinity::Follow,
-        "preferred" => VolumeAffinity::Preferred,
-        "required" => VolumeAffinity::Required,
-        "none" => VolumeAffinity::None,
-        _ => return None,
-    });
+    spec.volume_affinity = Some(text.to_ascii_lowercase().parse().ok()?);
     Some(())
 }
 
@@ -285,21 +279,12 @@ fn set_schedule_time_zone(spec: &mut ServiceSpec, text: &str) -> Option<()> {
 }
 
 fn set_schedule_overlap(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    spec.schedule.overlap = match text.to_ascii_lowercase().as_str() {
-        "skip" => Overlap::Skip,
-        "queue" => Overlap::Queue,
-        "replace" => Overlap::Replace,
-        _ => return None,
-    };
+    spec.schedule.overlap = text.to_ascii_lowercase().parse().ok()?;
     Some(())
 }
 
 fn set_schedule_missed(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    spec.schedule.missed = match text.to_ascii_lowercase().as_str() {
-        "run" => Missed::Run,
-        "skip" => Missed::Skip,
-        _ => return None,
-    };
+    spec.schedule.missed = text.to_ascii_lowercase().parse().ok()?;
     Some(())
 }
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use super::{Meta, is_zero};
 use crate::ailment::Ailments;
@@ -19,6 +20,8 @@ use crate::time::Timestamp;
 /// Reachability of a node, as its managers see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum NodeState {
     /// The node has had no session yet.
     #[default]
@@ -29,17 +32,6 @@ pub enum NodeState {
     Ready,
     /// The node left the cluster on purpose.
     Disconnected,
-}
-
-impl NodeState {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Down => "down",
-            Self::Ready => "ready",
-            Self::Disconnected => "disconnected",
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use super::Meta;
 use crate::autoscale::Step;
@@ -31,8 +32,11 @@ pub struct Endpoint {
     pub virtual_ips: Vec<VirtualIp>,
 }
 
+/// The names are those of Docker's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum UpdateState {
     #[default]
     Updating,
@@ -53,18 +57,6 @@ impl UpdateState {
 
     pub const fn is_completed(self) -> bool {
         matches!(self, Self::Completed | Self::RollbackCompleted)
-    }
-
-    /// Returns the name of the state in the API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Updating => "updating",
-            Self::Paused => "paused",
-            Self::Completed => "completed",
-            Self::RollbackStarted => "rollback_started",
-            Self::RollbackPaused => "rollback_paused",
-            Self::RollbackCompleted => "rollback_completed",
-        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use super::{HostOptions, Labels};
 use crate::id::{ConfigId, SecretId};
@@ -143,6 +144,8 @@ pub enum SeccompMode {
 /// The source of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum MountKind {
     /// A path on the host.
     #[default]

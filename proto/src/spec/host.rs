@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use super::SeccompMode;
 use crate::bandwidth::Bandwidth;
@@ -13,22 +14,14 @@ pub type NamedResources = BTreeMap<String, BTreeSet<String>>;
 /// The access to their nodes that a cluster allows its services. Each value includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum ServicePrivileges {
     /// Only the access that Swarm gives.
     #[default]
     None,
     Devices,
     All,
-}
-
-impl ServicePrivileges {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Devices => "devices",
-            Self::All => "all",
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -1,12 +1,14 @@
 //! The cluster's rules for the images of new services and containers.
 
 use serde::{Deserialize, Serialize};
+use strum::EnumString;
 
 use crate::vulnerability::{Exception, Severity};
 
 /// The consequence for an image that breaks a rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Enforcement {
     #[default]
     Off,

@@ -1,6 +1,7 @@
 //! The spec of a node.
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use super::Labels;
 
@@ -8,6 +9,8 @@ use super::Labels;
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum NodeRole {
     /// The node only runs tasks.
     #[default]
@@ -16,18 +19,11 @@ pub enum NodeRole {
     Manager,
 }
 
-impl NodeRole {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Worker => "worker",
-            Self::Manager => "manager",
-        }
-    }
-}
-
 /// Whether tasks can be placed on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Availability {
     /// The node accepts tasks.
     #[default]
@@ -36,16 +32,6 @@ pub enum Availability {
     Pause,
     /// The node accepts no tasks, and the present ones move to other nodes.
     Drain,
-}
-
-impl Availability {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Pause => "pause",
-            Self::Drain => "drain",
-        }
-    }
 }
 
 /// The label of a node that holds the ssh login of its machine, as `user@host[:port]`.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use super::Labels;
 use super::container::ContainerSpec;
@@ -85,8 +86,9 @@ pub struct ServiceSpec {
 }
 
 /// The rule that determines the number of tasks in a service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum ServiceMode {
     /// A fixed number of slots, numbered from 1.
     Replicated { replicas: u64 },
@@ -186,6 +188,8 @@ pub struct Resources {
 /// The condition for replacing a terminated task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum RestartCondition {
     /// A terminated task is not replaced.
     None,
@@ -194,16 +198,6 @@ pub enum RestartCondition {
     /// Every terminated task is replaced.
     #[default]
     Any,
-}
-
-impl RestartCondition {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::OnFailure => "on-failure",
-            Self::Any => "any",
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -280,6 +274,8 @@ impl Platform {
 /// The reaction to a failed update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum FailureAction {
     /// Pause the update.
     #[default]
@@ -290,34 +286,17 @@ pub enum FailureAction {
     Rollback,
 }
 
-impl FailureAction {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pause => "pause",
-            Self::Continue => "continue",
-            Self::Rollback => "rollback",
-        }
-    }
-}
-
 /// The order in which an update stops the old task and starts the new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(EnumString, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum UpdateOrder {
     /// Stop the old task first.
     #[default]
     StopFirst,
     /// Start the new task first.
     StartFirst,
-}
-
-impl UpdateOrder {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::StopFirst => "stop-first",
-            Self::StartFirst => "start-first",
-        }
-    }
 }
 
 /// Settings for updates and rollbacks.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use strum::EnumString;
 
 use super::{ContainerSpec, Mount, MountKind, ServiceMode, ServiceSpec};
 
@@ -29,6 +30,8 @@ const NOT_ON_DISK: [&str; 16] = [
 /// How firmly a slot stays with its volumes, from the loosest to the firmest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum VolumeAffinity {
     /// Volumes play no part in the placement, as in Swarm.
     None,

@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use strum::IntoEnumIterator;
 
 use super::*;
 
@@ -80,7 +81,7 @@ proptest! {
     fn any_texts_compare_alike_in_both_directions(
         texts in prop::array::uniform2("[01]([-.0-2ap_~+:é]|rc|-r){0,6}"),
     ) {
-        for ecosystem in Ecosystem::ALL {
+        for ecosystem in Ecosystem::iter() {
             let [left, right] = texts.each_ref().map(|text| Version::parse(ecosystem, text));
             prop_assert_eq!(left.cmp(&right), right.cmp(&left).reverse());
         }

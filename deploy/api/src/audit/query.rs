@@ -22,7 +22,7 @@ pub(super) fn selection(query: &Query) -> Result<Selection, ApiError> {
     }
 
     let outcomes = values(query, "outcome");
-    let known = AuditOutcome::ALL.map(AuditOutcome::as_str);
+    let known = AuditOutcome::ALL.map(<&str>::from);
     if let Some(other) = outcomes.iter().find(|one| !known.contains(&one.as_str())) {
         return Err(ApiError::invalid(format!(
             "invalid outcome {other:?}: expected done, failed or refused"

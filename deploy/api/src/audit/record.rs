@@ -44,7 +44,7 @@ impl Auditor {
         let entry = AuditEntry {
             user: caller.map_or_else(|| peer.name(), Caller::name),
             role: caller
-                .map_or("", |caller| caller.role().as_str())
+                .map_or("", |caller| caller.role().into_str())
                 .to_owned(),
             action: target.action_name(),
             object,

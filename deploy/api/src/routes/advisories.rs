@@ -27,7 +27,7 @@ pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
 /// Lists the ecosystems that the daemon is set to download.
 pub(crate) async fn ecosystems(context: Arc<Context>, _: Request) -> Answer {
     let ecosystems = context.operations.advisories.ecosystems();
-    json(&Vec::from_iter(ecosystems.iter().map(|one| one.as_str())))
+    json(&Vec::from_iter(ecosystems.iter().map(|one| one.into_str())))
 }
 
 /// The body is a zip, tar or JSON file. Errors call it `name`.

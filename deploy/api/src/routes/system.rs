@@ -57,7 +57,7 @@ fn swarm_header(status: &LocalNodeStatus) -> &'static str {
     match status.state {
         LocalNodeState::Active if status.control_available => "active/manager",
         LocalNodeState::Active => "active/worker",
-        other => other.as_str(),
+        other => other.into_str(),
     }
 }
 

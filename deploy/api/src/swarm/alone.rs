@@ -3,7 +3,7 @@
 //! Every role may read both. They have only names, states and errors of tasks, as `service ps` does.
 
 use serde_json::{Value, json};
-use shoal_doctor::alone::{Alone, Assignments, Fault, Task, TaskState};
+use shoal_doctor::alone::{Alone, Fault, Task, TaskState};
 
 use super::model::{ListedProblem, ProblemObject};
 
@@ -13,11 +13,7 @@ const MOST_WARNINGS: usize = 10;
 pub(super) fn info(alone: &Alone) -> Value {
     json!({
         "Since": alone.since.whole_seconds().to_string(),
-        "Assignments": match alone.assignments {
-            Assignments::Session => "session",
-            Assignments::Stored => "stored",
-            Assignments::Missing(_) => "none",
-        },
+        "Assignments": alone.assignments.into_str(),
         "LacksKeys": alone.lacks_keys,
         "Tasks": Vec::from_iter(alone.tasks.iter().map(task)),
     })
@@ -26,7 +22,7 @@ pub(super) fn info(alone: &Alone) -> Value {
 fn task(task: &Task) -> Value {
     json!({
         "Name": task.name,
-        "State": task.state.as_str(),
+        "State": task.state.into_str(),
         "Restarts": task.restarts,
         "Reason": match &task.state {
             TaskState::Down(reason) => reason.as_str(),

@@ -76,6 +76,14 @@ fn invalid_word(member: &str, word: &str) -> ApiError {
     ApiError::invalid(format!("invalid {member}: {word:?}"))
 }
 
+/// Returns the variant that `text` names, or `default` for an empty text.
+fn word<T: std::str::FromStr>(member: &str, text: &str, default: T) -> Result<T, ApiError> {
+    match text {
+        "" => Ok(default),
+        _ => text.parse().map_err(|_| invalid_word(member, text)),
+    }
+}
+
 /// Returns `default` for a zero or empty value, which is how Go's clients omit a member.
 fn given_or<T: Default + PartialEq>(given: T, default: T) -> T {
     if given == T::default() {

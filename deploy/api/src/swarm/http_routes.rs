@@ -102,7 +102,7 @@ fn entries(store: &Store, service: &Service, hosts: &Statuses) -> Vec<model::Rou
 fn certificate(status: Status) -> model::RouteCertificate {
     let known = |time: Timestamp| (!time.is_zero()).then(|| time.to_string());
     model::RouteCertificate {
-        state: status.state.as_str().to_owned(),
+        state: status.state.into_str().to_owned(),
         is_failing: status.state.needs_a_person(),
         issuer: status.issuer,
         expires_at: known(status.not_after),

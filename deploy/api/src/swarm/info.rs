@@ -53,7 +53,7 @@ fn local(status: &LocalNodeStatus) -> Value {
     json!({
         "NodeID": status.node_id.map(|id| id.to_string()).unwrap_or_default(),
         "NodeAddr": status.node_addr.map(|addr| addr.to_string()).unwrap_or_default(),
-        "LocalNodeState": status.state.as_str(),
+        "LocalNodeState": status.state.into_str(),
         "ControlAvailable": status.control_available,
         "Error": status.error,
         "RemoteManagers": if remote.is_empty() { Value::Null } else { Value::Array(remote) },

@@ -72,7 +72,7 @@ pub(super) fn fit_progress(tasks: &mut Vec<model::Task>) {
 }
 
 fn is_abandoned(task: &model::Task) -> bool {
-    task.desired_state == TaskState::Shutdown.as_str()
+    task.desired_state == TaskState::Shutdown.into_str()
         && !task.status.state.parse().is_ok_and(TaskState::is_terminal)
 }
 
@@ -87,7 +87,7 @@ pub(super) fn end_wait(service: &Service, shown: &mut model::Service) {
         _ => return,
     };
     shown.update_status = Some(model::UpdateStatus {
-        state: state.as_str().to_owned(),
+        state: state.into_str().to_owned(),
         message,
         ..model::UpdateStatus::default()
     });

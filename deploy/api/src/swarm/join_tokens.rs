@@ -21,7 +21,7 @@ fn token_json(token: &LimitedToken) -> model::LimitedToken {
         id: token.id().to_owned(),
         token: String::new(),
         spec: model::TokenSpec {
-            role: spec.role.as_str().to_owned(),
+            role: spec.role.into_str().to_owned(),
             ttl: spec.ttl.map(convert::nanoseconds),
             uses: spec.uses,
             labels: spec.labels.clone(),

@@ -29,7 +29,7 @@ fn passes(node: &Node, filters: &Filters) -> bool {
         && filters.matches_prefix("id", &node.id.to_string())
         && filters.matches_labels("node.label", &node.spec.labels)
         && filters.matches_labels("label", &engine_labels.unwrap_or_default())
-        && matches_word(filters, "role", node.spec.role.as_str())
+        && matches_word(filters, "role", node.spec.role.into_str())
         // Every node with a certificate counts as accepted, because Shoal has no manual approval of
         // nodes.
         && matches_word(filters, "membership", "accepted")

@@ -130,7 +130,7 @@ fn listed_receiver(receiver: &Receiver) -> model::ListedReceiver {
     let outage = receiver.outage.as_ref();
     model::ListedReceiver {
         name: receiver.name.clone(),
-        form: receiver.form.as_str().to_owned(),
+        form: receiver.form.into_str().to_owned(),
         waiting: receiver.outbox.len() as u64,
         delivered_at: receiver.delivered_at.map(shown),
         error: outage.map(|one| one.reason.clone()).unwrap_or_default(),

@@ -79,7 +79,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
         author: hide::author(&request.caller, stack, &record.author),
         claimed_author: hide::author(&request.caller, stack, &record.note.claim),
         change_message: record.note.message.clone(),
-        outcome: record.outcome.as_str().to_owned(),
+        outcome: record.outcome.into_str().to_owned(),
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),
         changes: None,

@@ -15,7 +15,7 @@ use shoal_operations::rights::inherits_login;
 use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
+use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
@@ -51,21 +51,12 @@ pub(super) fn status(tasks: TaskCounts) -> model::ServiceStatus {
     }
 }
 
-pub(super) fn mode_name(service: &Service) -> &'static str {
-    match service.spec.mode {
-        ServiceMode::Replicated { .. } => "replicated",
-        ServiceMode::Global => "global",
-        ServiceMode::ReplicatedJob { .. } => "replicated-job",
-        ServiceMode::GlobalJob => "global-job",
-    }
-}
-
 fn passes(caller: &Caller, service: &Service, filters: &Filters) -> bool {
     !service.pending_delete
         && filters.matches_prefix("id", &service.id.to_string())
         && filters.matches_prefix("name", &service.spec.name)
         && hide::matches_labels(caller, filters, &service.spec.labels)
-        && filters.matches_exactly("mode", mode_name(service))
+        && filters.matches_exactly("mode", service.spec.mode.into_str())
         && filters.matches_exactly("runtime", "container")
 }
 
@@ -110,7 +101,7 @@ fn tell_failure(service: &Service, shown: &mut model::Service) {
         .filter(is_automatic)
         .is_some_and(|status| status.state != UpdateState::RollbackPaused);
     if let Some(status) = shown.update_status.as_mut().filter(|_| is_rolled_back) {
-        UpdateState::Paused.as_str().clone_into(&mut status.state);
+        UpdateState::Paused.into_str().clone_into(&mut status.state);
     }
 }
 

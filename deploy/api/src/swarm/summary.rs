@@ -11,7 +11,6 @@ use shoal_operations::certificates;
 use shoal_proto::error::Failure;
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Node, Service, UpdateStatus};
-use shoal_proto::rollout::Hold;
 use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
@@ -55,8 +54,8 @@ fn node(store: &Store, node: &Node, manager: Option<model::ManagerStatus>) -> mo
     model::NodeSummary {
         id: node.id.to_string(),
         name: store.node_name(node.id),
-        state: node.status.state.as_str(),
-        availability: node.spec.availability.as_str(),
+        state: node.status.state.into_str(),
+        availability: node.spec.availability.into_str(),
         addr: node.status.addr,
         manager,
         tasks: usage.map_or(0, |usage| usage.tasks),
@@ -85,13 +84,13 @@ fn service(
         name: service.spec.name.clone(),
         stack: service.spec.labels.get(NAMESPACE_LABEL).cloned(),
         image: service.spec.task.container.image.clone(),
-        mode: services::mode_name(service),
+        mode: service.spec.mode.into_str(),
         status: services::status(rated.tasks),
         update: service.update_status.as_ref().map(update),
         run_state: match service.job.is_running() {
             // A node may still work for an earlier run.
-            true => Some(RunState::Running.as_str()),
-            false => service.job.run().map(|run| run.state.as_str()),
+            true => Some(RunState::Running.into_str()),
+            false => service.job.run().map(|run| run.state.into_str()),
         },
         recent_failures: rated.recent_failures,
         error: rated.error.map(str::to_owned),
@@ -103,19 +102,16 @@ fn health(Health { condition, reason }: Health) -> model::HealthSummary {
     let (state, urgency) = condition.name_and_urgency();
     model::HealthSummary {
         state,
-        urgency: urgency.as_str(),
+        urgency: urgency.into_str(),
         reason,
     }
 }
 
 fn update(status: &UpdateStatus) -> model::UpdateSummary {
     model::UpdateSummary {
-        state: status.state.as_str(),
+        state: status.state.into_str(),
         message: status.message.clone(),
-        hold: status.hold.map(|hold| match hold {
-            Hold::Canary => "canary",
-            Hold::User => "user",
-        }),
+        hold: status.hold.map(|hold| hold.into_str()),
         rollback_reason: status.rollback_reason.clone(),
     }
 }

@@ -95,7 +95,7 @@ fn task_event(store: &Store, change: &Change) -> Option<Event> {
     Some(events::event(
         "swarm",
         "task",
-        task.status.state.as_str(),
+        task.status.state.into_str(),
         &task.id.to_string(),
         attributes(store, task),
         task.meta.updated_at,

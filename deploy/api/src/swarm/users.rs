@@ -30,7 +30,7 @@ const LISTENER_LIMIT: Duration = Duration::from_secs(3);
 fn user_json(user: &User) -> model::User {
     model::User {
         name: user.spec.name.clone(),
-        role: user.spec.role.as_str().to_owned(),
+        role: user.spec.role.into_str().to_owned(),
         stacks: user.spec.stacks.clone(),
         route_hosts: user.spec.hosts.clone(),
         created_at: user.created_at.to_string(),
@@ -39,12 +39,11 @@ fn user_json(user: &User) -> model::User {
 }
 
 fn role(name: &str) -> Result<UserRole, ApiError> {
-    match UserRole::ALL.into_iter().find(|role| role.as_str() == name) {
-        Some(role) => Ok(role),
-        None => Err(ApiError::invalid(format!(
+    name.parse().map_err(|_| {
+        ApiError::invalid(format!(
             "invalid role {name:?}: expected viewer, deployer or admin"
-        ))),
-    }
+        ))
+    })
 }
 
 fn hosts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<BTreeSet<String>, ApiError> {

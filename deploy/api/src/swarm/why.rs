@@ -70,8 +70,8 @@ async fn finding(cluster: &Cluster, mut finding: Finding) -> model::Finding {
     let tasks = finding.tasks.iter().take(TASKS_PER_FINDING);
     let exclusions = finding.exclusions.into_iter();
     model::Finding {
-        kind: kind.as_str().to_owned(),
-        severity: finding.severity.as_str().to_owned(),
+        kind: kind.into_str().to_owned(),
+        severity: finding.severity.into_str().to_owned(),
         message: finding.message,
         advice: finding.advice,
         task_count: finding.tasks.len() as u64,

@@ -1,9 +1,11 @@
 //! Types of the audit log. Its files hold one [`AuditEntry`] on each line.
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum AuditOutcome {
     #[default]
     Done,
@@ -15,14 +17,6 @@ pub enum AuditOutcome {
 
 impl AuditOutcome {
     pub const ALL: [Self; 3] = [Self::Done, Self::Failed, Self::Refused];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Done => "done",
-            Self::Failed => "failed",
-            Self::Refused => "refused",
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

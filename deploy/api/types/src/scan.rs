@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 use shoal_proto::vulnerability::{Exception, Severity};
+use strum::IntoStaticStr;
 
 /// The result of matching the software of one image with the advisories.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -69,6 +70,8 @@ pub struct Gap {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum GapKind {
     MissingAdvisories,
     OldAdvisories,
@@ -77,18 +80,6 @@ pub enum GapKind {
     Unreadable,
     /// The image of a task could not be listed or matched at all, for example because its node is down.
     NotChecked,
-}
-
-impl GapKind {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::MissingAdvisories => "missing-advisories",
-            Self::OldAdvisories => "old-advisories",
-            Self::UnknownSystem => "unknown-system",
-            Self::Unreadable => "unreadable",
-            Self::NotChecked => "not-checked",
-        }
-    }
 }
 
 /// The advisories that a node has for one ecosystem, or for one release of a distribution.

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use super::{NetworkCreate, PayloadSpec, ServiceSpec};
 
@@ -168,6 +169,8 @@ pub struct Stack {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum StackState {
     /// The stack consists only of labels, as `docker stack deploy` leaves it.
     #[default]
@@ -178,19 +181,6 @@ pub enum StackState {
     /// A later revision began before this one had ended.
     Superseded,
     Removing,
-}
-
-impl StackState {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unmanaged => "unmanaged",
-            Self::Deploying => "deploying",
-            Self::Deployed => "deployed",
-            Self::Failed => "failed",
-            Self::Superseded => "superseded",
-            Self::Removing => "removing",
-        }
-    }
 }
 
 /// The progress of one service in the newest revision.

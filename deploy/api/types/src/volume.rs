@@ -1,6 +1,7 @@
 //! The named volumes on the disks of a cluster's nodes. They are not Docker's cluster volumes (CSI).
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumIter, IntoEnumIterator, IntoStaticStr};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -48,12 +49,16 @@ pub struct VolumeStandby {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(EnumIter, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum VolumeState {
     #[serde(rename = "in use")]
+    #[strum(serialize = "in use")]
     InUse,
     Unused,
     Moving,
     #[serde(rename = "left behind")]
+    #[strum(serialize = "left behind")]
     LeftBehind,
     Ambiguous,
     Unavailable,
@@ -66,27 +71,8 @@ pub enum VolumeState {
 }
 
 impl VolumeState {
-    pub const KNOWN: [Self; 7] = [
-        Self::InUse,
-        Self::Unused,
-        Self::Moving,
-        Self::LeftBehind,
-        Self::Ambiguous,
-        Self::Unavailable,
-        Self::Copy,
-    ];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::InUse => "in use",
-            Self::Unused => "unused",
-            Self::Moving => "moving",
-            Self::LeftBehind => "left behind",
-            Self::Ambiguous => "ambiguous",
-            Self::Unavailable => "unavailable",
-            Self::Copy => "copy",
-            Self::Unknown => "unknown",
-        }
+    pub fn known() -> impl Iterator<Item = Self> {
+        Self::iter().filter(|state| *state != Self::Unknown)
     }
 }
 
@@ -128,8 +114,8 @@ mod tests {
 
     #[test]
     fn a_state_has_one_name_and_a_newer_one_is_readable() {
-        for state in VolumeState::KNOWN {
-            assert_eq!(serde_json::json!(state), state.as_str());
+        for state in VolumeState::known() {
+            assert_eq!(serde_json::json!(state), state.into_str());
         }
         let volume: ClusterVolume = crate::from_slice(br#"{"State":"frozen"}"#).unwrap();
         assert_eq!(volume.state, VolumeState::Unknown);

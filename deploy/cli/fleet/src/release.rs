@@ -157,7 +157,7 @@ impl Release {
             }
         };
         found.with_context(|| {
-            let name = architecture.as_str();
+            let name = architecture.into_str();
             format!(
                 "its architecture is {name}, for which there is no program: write a release with \
                  'SHOAL_ARCHITECTURE={name} deploy/package', and name its folder"

@@ -45,8 +45,8 @@ fn count(groups: &[&[Finding]], severity: Severity) -> String {
         .filter(|group| group[0].severity == severity)
         .count()
     {
-        1 => format!("1 {}", severity.as_str()),
-        count => format!("{count} {}s", severity.as_str()),
+        1 => format!("1 {}", severity.into_str()),
+        count => format!("{count} {}s", severity.into_str()),
     }
 }
 
@@ -72,7 +72,7 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
     } = &group[0];
     let mut lines = vec![format!(
         "{}: {message} [{check}]",
-        capitalized(severity.as_str())
+        capitalized(severity.into_str())
     )];
     // Each service has a cure of its own, and these would fill many screens.
     if most != usize::MAX

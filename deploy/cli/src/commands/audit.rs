@@ -118,7 +118,7 @@ fn entry_row(entry: &AuditEntry) -> anyhow::Result<Row> {
         ("Role", entry.role.clone()),
         ("Action", entry.action.clone()),
         ("Object", entry.object.clone()),
-        ("Outcome", entry.outcome.as_str().to_owned()),
+        ("Outcome", entry.outcome.into_str().to_owned()),
         ("Status", entry.status.to_string()),
         ("Reason", entry.reason.clone()),
     ]))

@@ -51,8 +51,7 @@ pub(crate) struct DoctorArgs {
 }
 
 fn severity(text: &str) -> Result<Severity, &'static str> {
-    let found = Severity::ALL.into_iter().find(|one| one.as_str() == text);
-    found.ok_or("expected note, warning or error")
+    text.parse().map_err(|_| "expected note, warning or error")
 }
 
 impl DoctorArgs {

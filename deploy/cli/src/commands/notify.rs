@@ -123,7 +123,7 @@ async fn add(context: &Context, name: &str, url: String, form: Option<Form>) -> 
     );
     let new = NewReceiver {
         url: if url == "-" { read_url()? } else { url },
-        form: form.map(Form::as_str).unwrap_or_default().to_owned(),
+        form: form.map(<&str>::from).unwrap_or_default().to_owned(),
     };
     let request = context.client.post(path_of(name));
     request.body(serde_json::to_value(new)?).done().await?;

@@ -117,7 +117,7 @@ fn check_backups(cluster: &Cluster) -> Option<Finding> {
 
 fn check_user(cluster: &Cluster, user: &User) -> Option<Finding> {
     let name = quote(&user.spec.name);
-    let role = user.spec.role.as_str();
+    let role = user.spec.role.into_str();
     let stacks = user
         .spec
         .stacks

@@ -63,7 +63,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
 
     for (node, _) in cluster.answers() {
         for (protocol, port) in &node.network.taken_ports {
-            let port = format!("{port}/{}", protocol.as_str());
+            let port = format!("{port}/{}", protocol.into_str());
             let detail = format!("a service publishes {port}");
             findings.push(ADDRESS_TAKEN.found(&node.object(), detail, stop_holder(&port)));
         }

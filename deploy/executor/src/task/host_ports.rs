@@ -18,7 +18,7 @@ pub(crate) fn of(task: &Task) -> impl Iterator<Item = &PortConfig> {
 
 /// Adds a port to the request for a container. Without `host_ip`, it opens on all addresses.
 pub(crate) fn publish(request: &mut CreateRequest, port: &PortConfig, host_ip: Option<IpAddr>) {
-    let key = format!("{}/{}", port.target, port.protocol.as_str());
+    let key = format!("{}/{}", port.target, port.protocol.into_str());
     let number = Some(port.published).filter(|number| *number != 0);
     let binding = PortBinding {
         host_ip: host_ip.map(|addr| addr.to_string()).unwrap_or_default(),
@@ -71,7 +71,7 @@ pub(crate) fn published(wanted: &[PortConfig], actual: &NetworkSettings) -> Vec<
     }
     let mut open: Vec<PortConfig> = Vec::new();
     for port in wanted.clone() {
-        let key = format!("{}/{}", port.target, port.protocol.as_str());
+        let key = format!("{}/{}", port.target, port.protocol.into_str());
         let bindings = actual.ports.get(&key).into_iter().flatten().flatten();
         let mut numbers = bindings.filter_map(|binding| binding.host_port.parse().ok());
         // One port of the container can be published several times.

@@ -57,7 +57,7 @@ impl AuditLog {
         let journal = |outcome: AuditOutcome| Journal {
             files: Mutex::new(Files {
                 folder: folder.to_owned(),
-                name: outcome.as_str(),
+                name: outcome.into_str(),
                 file_limit_bytes,
             }),
             queue: Mutex::default(),

@@ -20,7 +20,7 @@ pub struct Selection {
 
 impl Selection {
     pub fn has_outcome(&self, outcome: AuditOutcome) -> bool {
-        allows(&self.outcomes, |one| one == outcome.as_str())
+        allows(&self.outcomes, |one| one == outcome.into_str())
     }
 
     pub fn matches(&self, entry: &AuditEntry) -> bool {

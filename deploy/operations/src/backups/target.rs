@@ -97,13 +97,14 @@ pub(super) fn options(access: &BackupAccess) -> Result<Vec<String>, Failure> {
 }
 
 fn checks(text: &str) -> Result<Checks, Failure> {
-    let mut all = Checks::ALL.into_iter();
-    all.find(|one| text.is_empty() || one.as_str() == text)
-        .ok_or_else(|| {
+    match text {
+        "" => Ok(Checks::Data),
+        _ => text.parse().map_err(|_| {
             Failure::invalid(format!(
                 "invalid value {text:?} of --check: expected data, structure or none"
             ))
-        })
+        }),
+    }
 }
 
 pub(super) fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
@@ -284,7 +285,7 @@ pub fn list_targets(store: &Store) -> Vec<BackupTarget> {
         let node = target.location.node();
         BackupTarget {
             node_id: node.map(|node| node.to_string()).unwrap_or_default(),
-            check: target.checks.as_str().to_owned(),
+            check: target.checks.into_str().to_owned(),
             checked_at: checked_at.map(|at| at.to_string()).unwrap_or_default(),
             is_damaged: store.damage(target).is_some(),
             options: target.options.clone(),

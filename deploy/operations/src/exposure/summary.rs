@@ -7,6 +7,7 @@ use shoal_api_types::{
     Exposure, RunningVulnerability, ScannedImage, ServiceExposure, Vulnerability,
 };
 use shoal_proto::vulnerability::Severity;
+use strum::IntoEnumIterator;
 
 use super::is_unchecked;
 
@@ -63,7 +64,7 @@ pub(super) fn summarize(images: &[ScannedImage]) -> Exposure {
         };
         exposure.services.push(ServiceExposure {
             name: name.clone(),
-            counts: Severity::ALL.map(count).into(),
+            counts: Severity::iter().map(count).collect(),
             gaps: affected.gaps.into_iter().cloned().collect(),
             notes: affected.notes.into_iter().cloned().collect(),
         });

@@ -142,7 +142,7 @@ impl Verdict {
         }
 
         for gap in report.gaps {
-            let name = gap.kind.as_str();
+            let name = gap.kind.into_str();
             let mut exceptions = policy.exceptions.iter();
             let is_excepted = exceptions.any(|one| one.id == name && one.expires > now);
 
@@ -291,7 +291,7 @@ mod tests {
         ] {
             assert!(judge(&policy(&[]), incomplete(kind)).is_err());
 
-            let lenient = policy(&[&format!("{}=2030-06-01", kind.as_str())]);
+            let lenient = policy(&[&format!("{}=2030-06-01", kind.into_str())]);
             assert_eq!(judge(&lenient, incomplete(kind)).unwrap().len(), 1);
         }
 

@@ -22,7 +22,7 @@ pub type Verdict<T = ()> = Result<T, Refusal>;
 
 impl Refusal {
     pub fn needs(role: UserRole) -> Self {
-        Self(format!("this request needs the role {}", role.as_str()))
+        Self(format!("this request needs the role {}", role.into_str()))
     }
 
     pub(super) fn for_admins(option: &str) -> Self {
@@ -38,7 +38,7 @@ impl Refusal {
     }
 
     pub fn of(self, user: &UserSpec) -> Failure {
-        let role = user.role.as_str();
+        let role = user.role.into_str();
         let message = format!("permission denied for {role} {}: {}", user.name, self.0);
         Failure::new(ErrorKind::PermissionDenied, message)
     }

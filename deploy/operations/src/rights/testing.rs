@@ -29,12 +29,12 @@ fn user(role: UserRole) -> User {
     let hosts = stack.iter().flat_map(|_| ["shop.test", "*.eu.shop.test"]);
     User {
         spec: UserSpec {
-            name: role.as_str().to_owned(),
+            name: role.into_str().to_owned(),
             role,
             hosts: hosts.map(str::to_owned).collect(),
             stacks: stack.into_iter().collect(),
         },
-        certificate_digest: role.as_str().to_owned(),
+        certificate_digest: role.into_str().to_owned(),
         sessions: Vec::new(),
         created_at: Timestamp::ZERO,
         expires_at: Timestamp::from_seconds(VALID_SECONDS.into()),

@@ -108,7 +108,7 @@ fn update_state(service: &Service) -> &'static str {
     match status.hold {
         Some(Hold::Canary) => "canary",
         Some(Hold::User) => "held",
-        None => status.state.as_str(),
+        None => status.state.into_str(),
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) fn render(own: &shoal_node::Node) -> anyhow::Result<String> {
     for node in store.nodes() {
         if let Some(addr) = target(node, manager.node_id()) {
             let mut labels = BTreeMap::from_iter(node_labels(&store, node.id));
-            labels.insert("__meta_shoal_role", node.spec.role.as_str().to_owned());
+            labels.insert("__meta_shoal_role", node.spec.role.into_str().to_owned());
             groups.push(json!({ "targets": [addr], "labels": labels }));
         }
     }

@@ -11,6 +11,7 @@ use shoal_node::Node;
 use shoal_node::control::NodeControl;
 use shoal_proto::object::NodeState;
 use shoal_proto::task_state::TaskState;
+use strum::IntoEnumIterator;
 
 use super::page::Page;
 
@@ -57,18 +58,18 @@ fn cluster(page: &mut Page, manager: &ManagerHandle) {
     ];
     let counts = states.map(|state| {
         let nodes = store.nodes().filter(|node| node.status.state == state);
-        (vec![("state", state.as_str().to_owned())], nodes.count())
+        (vec![("state", state.into_str().to_owned())], nodes.count())
     });
     let help = "The number of nodes in each state";
     page.family("swarm_manager_nodes", help, counts);
-    let mut tasks = BTreeMap::from(TaskState::ALL.map(|state| (state, 0)));
+    let mut tasks = BTreeMap::from_iter(TaskState::iter().map(|state| (state, 0)));
     for (_, state, count) in store.task_counts() {
         *tasks.entry(state).or_default() += count;
     }
     let name = "swarm_manager_tasks_total";
     page.head(name, "gauge", "The number of tasks in each state");
     for (state, count) in tasks {
-        page.line(name, &[("state", state.as_str())], count);
+        page.line(name, &[("state", state.into_str())], count);
     }
     for (kind, count) in [
         ("configs", store.configs().len()),
@@ -94,17 +95,17 @@ fn actions(page: &mut Page, counted: &Metrics) {
         "histogram",
         "The number of seconds it takes to process each container action",
     );
-    for action in Action::ALL {
-        page.histogram(name, action.as_str(), &counted.action(action).snapshot());
+    for action in Action::iter() {
+        page.histogram(name, action.into_str(), &counted.action(action).snapshot());
     }
     page.head(
         "shoal_container_start_step_seconds",
         "summary",
         "The number of seconds it takes to do each part of a container's start",
     );
-    for step in Step::ALL {
+    for step in Step::iter() {
         let seen = counted.step(step).snapshot();
-        let labels = [("step", step.as_str())];
+        let labels = [("step", step.into_str())];
         page.line(
             "shoal_container_start_step_seconds_sum",
             &labels,

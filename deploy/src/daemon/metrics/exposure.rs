@@ -16,7 +16,7 @@ pub(super) fn add(page: &mut Page, store: &Store, exposure: &Exposure, now: Time
         };
         gaps.push((labels(service), found.gaps.len()));
         for (severity, count) in &found.counts {
-            counts.push((labels_with(service, "severity", severity.as_str()), count));
+            counts.push((labels_with(service, "severity", severity.into_str()), count));
         }
     }
 

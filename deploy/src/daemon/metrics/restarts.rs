@@ -9,25 +9,20 @@ use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::report::incident::{Incident, RestartReason, incidents};
 use shoal_node::Node;
 use shoal_proto::id::ServiceId;
+use strum::IntoEnumIterator;
 
 /// Interval at which a worker checks whether it has become a manager.
 const ROLE_CHECK: Duration = Duration::from_secs(1);
-
-const REASONS: [(RestartReason, &str); 4] = [
-    (RestartReason::Exited, "exited"),
-    (RestartReason::OutOfMemory, "out-of-memory"),
-    (RestartReason::Rejected, "rejected"),
-    (RestartReason::Unhealthy, "unhealthy"),
-];
 
 #[derive(Debug, Default)]
 pub(super) struct Restarts(Mutex<HashMap<(ServiceId, RestartReason), u64>>);
 
 impl Restarts {
     /// Returns the count of every reason. Prometheus would miss the first restart of a series that began at 1.
-    pub(super) fn of(&self, service: ServiceId) -> [(&'static str, u64); 4] {
+    pub(super) fn of(&self, service: ServiceId) -> Vec<(&'static str, u64)> {
         let counts = self.0.lock();
-        REASONS.map(|(reason, name)| (name, counts.get(&(service, reason)).copied().unwrap_or(0)))
+        let count = |reason| counts.get(&(service, reason)).copied().unwrap_or(0);
+        Vec::from_iter(RestartReason::iter().map(|reason| (reason.into_str(), count(reason))))
     }
 
     /// Counts whenever the node is a manager. Never returns.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_manager_core::network::routes::{Issuer, issuer};
+use shoal_manager_core::network::routes::issuer;
 use shoal_manager_core::store::Store;
 use shoal_operations::certificates;
 use shoal_operations::requests::Counters;
 use shoal_proto::requests::{BOUNDS_MS, Counts, NodeCounts, Outcome};
 use shoal_proto::time::Timestamp;
+use strum::IntoEnumIterator;
 
 use super::page::{Labels, Metric, Page};
 
@@ -68,14 +69,15 @@ fn add_counts(page: &mut Page, node: &NodeCounts) {
     }
 }
 
-fn by_outcome(service: &str, counts: &Counts) -> [(Labels, u64); Outcome::ALL.len()] {
-    Outcome::ALL.map(|outcome| {
+fn by_outcome(service: &str, counts: &Counts) -> Vec<(Labels, u64)> {
+    let series = |outcome: Outcome| {
         let labels = vec![
             ("service", service.to_owned()),
-            ("outcome", outcome.as_str().to_owned()),
+            ("outcome", outcome.into_str().to_owned()),
         ];
         (labels, counts.outcomes.get(outcome))
-    })
+    };
+    Outcome::iter().map(series).collect()
 }
 
 fn add_durations(page: &mut Page, service: &str, counts: &Counts) {
@@ -106,11 +108,7 @@ pub(super) fn add_certificates(page: &mut Page, store: &Store, now: Timestamp) {
             continue;
         };
 
-        let source = match issuer {
-            Issuer::Own(..) => "own",
-            Issuer::Local => "local",
-            Issuer::Acme => "acme",
-        };
+        let source = issuer.into_str();
         let labels = vec![("host", host.to_owned()), ("source", source.to_owned())];
         if !status.not_after.is_zero() {
             expiries.push((

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use shoal_operations::advisories::{AdvisoryOptions, Ecosystem};
 use shoal_proto::duration;
+use strum::IntoEnumIterator;
 
 use super::settings::Reader;
 
@@ -22,7 +23,7 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<AdvisoryOptions> {
 
     let ecosystems = match reader.text("advisory-ecosystems") {
         Some(names) => names.split(',').map(|name| name.trim().parse()).collect(),
-        None => Ok(Ecosystem::ALL.to_vec()),
+        None => Ok(Ecosystem::iter().collect()),
     };
     let update_every = match text("advisory-update-every", "off").as_str() {
         "off" => None,

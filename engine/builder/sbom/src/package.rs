@@ -3,41 +3,34 @@
 use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use crate::Source;
 use crate::read::System;
 
 /// Where a package comes from. Package URLs name each of them.
+/// The names are the types in package URLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum Kind {
+    #[strum(serialize = "apk")]
     Alpine,
     Cargo,
     Composer,
+    #[strum(serialize = "deb")]
     Debian,
     Gem,
+    #[strum(serialize = "golang")]
     Go,
     Maven,
     Npm,
+    #[strum(serialize = "pypi")]
     Python,
 }
 
 impl Kind {
-    /// Returns the type in package URLs.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Alpine => "apk",
-            Self::Cargo => "cargo",
-            Self::Composer => "composer",
-            Self::Debian => "deb",
-            Self::Gem => "gem",
-            Self::Go => "golang",
-            Self::Maven => "maven",
-            Self::Npm => "npm",
-            Self::Python => "pypi",
-        }
-    }
-
     /// Returns whether the package belongs to the distribution.
     fn is_of_system(self) -> bool {
         matches!(self, Self::Alpine | Self::Debian)
@@ -123,7 +116,7 @@ impl Package {
 
     /// Returns a text that is equal for equal packages.
     pub(crate) fn identity(&self) -> String {
-        let kind = self.kind.name();
+        let kind = self.kind.into_str();
         format!(
             "{kind} {} {} {}",
             self.name, self.version, self.architecture
@@ -140,7 +133,7 @@ impl Package {
 
     /// Returns the package URL: `pkg:deb/debian/libc6@2.36-9?arch=amd64&distro=debian-12`.
     pub(crate) fn url(&self, system: &System) -> String {
-        let mut url = format!("pkg:{}/", self.kind.name());
+        let mut url = format!("pkg:{}/", self.kind.into_str());
         if self.kind.is_of_system() {
             let fallback = match self.kind {
                 Kind::Alpine => "alpine",

@@ -257,7 +257,7 @@ impl MeshPorts {
                 port,
                 host_ip,
             } = key;
-            let protocol = protocol.as_str();
+            let protocol = protocol.into_str();
             tracing::warn!(
                 "cannot reserve port {port}/{protocol} of a service on {host_ip}: {reason}"
             );
@@ -295,7 +295,7 @@ impl MeshPorts {
             .insert(key, Refusal { spared, until })
             .is_none()
         {
-            let protocol = protocol.as_str();
+            let protocol = protocol.into_str();
             tracing::warn!("cannot reserve port {port}/{protocol} of a service: {reason}");
         }
     }

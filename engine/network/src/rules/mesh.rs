@@ -79,7 +79,7 @@ impl MeshPort {
         let key = service_key(self.protocol, self.published);
         let mut balancer = Balancer::default();
         if !self.backends.is_empty() {
-            let chain = format!("mesh_{}_{}", self.protocol.as_str(), self.published);
+            let chain = format!("mesh_{}_{}", self.protocol.into_str(), self.published);
             balancer = Balancer::served(SERVED, key, chain, self.rules(rotation));
         } else if self.spared.is_empty() && self.only_on.is_none() {
             balancer.add_keys(IDLE, [key]);

@@ -245,7 +245,7 @@ impl Access {
         if user == ANONYMOUS {
             return Err(unauthorized("authentication required"));
         }
-        let action = action.as_str();
+        let action = action.into_str();
         let text = format!("requested access to the resource is denied: {user} may not {action}");
         Err(Refusal::new(StatusCode::FORBIDDEN, "DENIED", text))
     }
@@ -371,7 +371,7 @@ fn read_rule(line: &str) -> Result<Rule, &'static str> {
     };
     let action = [Action::Pull, Action::Push, Action::Delete]
         .into_iter()
-        .find(|known| known.as_str().eq_ignore_ascii_case(action))
+        .find(|known| known.into_str().eq_ignore_ascii_case(action))
         .ok_or("the action must be pull, push or delete")?;
     let is_plain = |sign: char| sign.is_ascii_alphanumeric() || "._-/*".contains(sign);
     if !repositories.chars().all(is_plain) {

@@ -3,6 +3,7 @@
 use http::Method;
 use shoal_image::Digest;
 use shoal_image::reference::Reference;
+use strum::IntoStaticStr;
 
 use crate::digest::AnyDigest;
 use crate::reply::Refusal;
@@ -122,7 +123,8 @@ fn tag(text: &str) -> Result<String, Refusal> {
 }
 
 /// What a client wants to do with a repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub(crate) enum Action {
     Pull,
     Push,
@@ -139,14 +141,6 @@ impl Action {
             (&Method::GET | &Method::HEAD, _) => Self::Pull,
             (&Method::DELETE, _) => Self::Delete,
             _ => Self::Push,
-        }
-    }
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Pull => "pull",
-            Self::Push => "push",
-            Self::Delete => "delete",
         }
     }
 }

@@ -54,7 +54,7 @@ impl Settings {
         );
         record
             .entry("source")
-            .or_insert(entry.stream.name().as_bytes());
+            .or_insert(entry.stream.into_str().as_bytes());
         record.insert("log", entry.message.bytes);
 
         encode::write_map_len(out, record.len() as u32)?;

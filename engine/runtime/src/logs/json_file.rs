@@ -2,26 +2,20 @@
 
 use std::io::{self, Write};
 
+use strum::IntoStaticStr;
+
 use super::file::RotatedFile;
 use super::log::Entry;
 use crate::shim::config::LogFile;
 
 /// Output stream of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Log files contain the names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Stream {
     /// Standard output, or the output of a terminal.
     Stdout,
     Stderr,
-}
-
-impl Stream {
-    /// Returns the stream's name in log files.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Stdout => "stdout",
-            Self::Stderr => "stderr",
-        }
-    }
 }
 
 /// Log file in the `json-file` format.
@@ -50,7 +44,7 @@ impl JsonFileLog {
             out.extend_from_slice(b"\\n");
         }
         out.extend_from_slice(b"\",\"stream\":\"");
-        out.extend_from_slice(entry.stream.name().as_bytes());
+        out.extend_from_slice(entry.stream.into_str().as_bytes());
         out.extend_from_slice(b"\",");
         out.extend_from_slice(self.attributes.as_bytes());
         // Writing to a buffer in memory cannot fail.

@@ -75,7 +75,7 @@ fn bytes_field(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
 fn encode(entry: &Entry<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; LENGTH]);
-    bytes_field(0x0a, entry.stream.name().as_bytes(), out);
+    bytes_field(0x0a, entry.stream.into_str().as_bytes(), out);
     out.push(0x10);
     varint(entry.time.0 as u64, out);
     bytes_field(0x1a, entry.message.bytes, out);

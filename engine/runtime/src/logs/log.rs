@@ -38,7 +38,7 @@ impl Entry<'_> {
 
     /// Returns an id that all messages of the same line share.
     pub(crate) fn line_id(&self) -> String {
-        format!("{:x}{}", self.time.0, self.stream.name())
+        format!("{:x}{}", self.time.0, self.stream.into_str())
     }
 }
 

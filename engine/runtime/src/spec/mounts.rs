@@ -192,7 +192,7 @@ fn custom(input: &MountInput) -> Result<Mount, SpecError> {
                     options.push("rro");
                 }
             }
-            options.push(propagation.unwrap_or(Propagation::RPrivate).option());
+            options.push(propagation.unwrap_or(Propagation::RPrivate).into_str());
             mount(&destination, "bind", &source.to_string_lossy(), &options)
         }
         MountKind::Tmpfs { options } => {

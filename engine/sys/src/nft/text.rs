@@ -4,10 +4,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Display, Write};
 use std::net::SocketAddr;
 
-use super::{
-    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Values,
-    Verdict,
-};
+use super::{Action, Chain, Datum, Field, Kind, Match, Rule, Ruleset, Set, Value, Values, Verdict};
 use crate::ip::IpVersion;
 
 /// Returns the name of a table's family, which also begins the names of the fields of its header.
@@ -91,14 +88,8 @@ fn write_set(text: &mut String, version: IpVersion, name: &str, set: &Set) {
 fn write_chain(text: &mut String, version: IpVersion, name: &str, chain: &Chain) {
     line(text, 1, format_args!("chain {name} {{"));
     if let Some(base) = chain.base {
-        let purpose = base.purpose.word();
-        let hook = match base.hook {
-            Hook::Prerouting => "prerouting",
-            Hook::Input => "input",
-            Hook::Forward => "forward",
-            Hook::Output => "output",
-            Hook::Postrouting => "postrouting",
-        };
+        let purpose = base.purpose.into_str();
+        let hook = base.hook.into_str();
 
         line(
             text,
@@ -115,16 +106,6 @@ fn write_chain(text: &mut String, version: IpVersion, name: &str, chain: &Chain)
     }
 
     line(text, 1, "}");
-}
-
-impl Purpose {
-    pub(super) fn word(self) -> &'static str {
-        match self {
-            Self::Filter => "filter",
-            Self::Nat => "nat",
-            Self::Route => "route",
-        }
-    }
 }
 
 impl Kind {

@@ -98,7 +98,7 @@ pub(super) fn new_chain(table: TableId<'_>, name: &str, chain: &Chain) -> Reques
         });
 
         request.put_be32(5, 1);
-        request.put_str(7, base.purpose.word());
+        request.put_str(7, base.purpose.into_str());
     }
 
     request

@@ -54,8 +54,8 @@ fn opened_ports(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
             .filter(|one| !one.scopes.is_empty());
         if limited.any(|one| one.published == port.published && one.protocol == port.protocol) {
             opened.push(match port.published {
-                0 => format!("the port to {}/{}", port.target, port.protocol.as_str()),
-                number => format!("port {number}/{}", port.protocol.as_str()),
+                0 => format!("the port to {}/{}", port.target, port.protocol.into_str()),
+                number => format!("port {number}/{}", port.protocol.into_str()),
             });
         }
     }

@@ -35,7 +35,7 @@ pub(crate) fn check_task(task: &TaskSpec, store: &Store) -> Result<(), Failure> 
     let Some((needed, label)) = excess(task, allowed(store)) else {
         return Ok(());
     };
-    let needed = needed.as_str();
+    let needed = needed.into_str();
     let message = format!(
         "{label} needs the setting {SERVICE_PRIVILEGES}={needed} of the cluster: run \
          'shoal swarm update --service-privileges {needed}'"
@@ -65,7 +65,7 @@ pub(crate) fn check_cluster(spec: &ClusterSpec, store: &Store) -> Result<(), Fai
     }
     Err(Failure::conflict(format!(
         "cannot lower {SERVICE_PRIVILEGES} to {}: first update or remove the services {}",
-        wanted.as_str(),
+        wanted.into_str(),
         users.join(", ")
     )))
 }

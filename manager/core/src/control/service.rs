@@ -68,7 +68,7 @@ fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
         return Some(format!(
             "two tasks cannot share the host port {port}/{}, so a start-first update is stop-first \
              where the new task runs on the node of the old one",
-            protocol.as_str()
+            protocol.into_str()
         ));
     }
 

@@ -43,7 +43,7 @@ fn check_stacks(spec: &UserSpec) -> Result<(), Failure> {
         ))),
         (role, _) => Err(Failure::invalid(format!(
             "the role {} covers the whole cluster: only a deployer has stacks",
-            role.as_str()
+            role.into_str()
         ))),
     }
 }
@@ -57,7 +57,7 @@ fn check_hosts(spec: &UserSpec) -> Result<(), Failure> {
         return Err(Failure::invalid(format!(
             "{} has the role {}: only a deployer is granted hosts",
             spec.name,
-            spec.role.as_str()
+            spec.role.into_str()
         )));
     }
 

@@ -12,6 +12,7 @@ use shoal_proto::route::{
 };
 use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
 use shoal_proto::text::mend_pem;
+use strum::IntoStaticStr;
 
 use crate::store::Store;
 use crate::store::constraint;
@@ -21,7 +22,8 @@ pub(crate) const WEB_PORTS: [(Protocol, u16); 2] =
     [(Protocol::Tcp, HTTP_PORT), (Protocol::Tcp, HTTPS_PORT)];
 
 /// The origin of a host's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Issuer<'a> {
     /// Secrets of this service.
     Own(&'a Arc<Service>, &'a OwnCertificate),

@@ -15,6 +15,7 @@ pub use self::node::{ManagerFault, NodeHealth};
 pub use self::service::{ServiceHealth, TaskCounts};
 pub use self::tasks::{TaskFault, TaskHealth};
 pub use self::volume::volume_urgency;
+
 use super::trouble::Trouble;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +68,8 @@ pub enum Condition {
 }
 
 /// `Bad` and `Warn` need a person, `Busy` needs time, and `Idle` is out of work on purpose.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Urgency {
     Bad,
     Warn,
@@ -162,17 +164,5 @@ impl Health {
 impl From<Condition> for Health {
     fn from(condition: Condition) -> Self {
         condition.because(String::new())
-    }
-}
-
-impl Urgency {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Bad => "bad",
-            Self::Warn => "warn",
-            Self::Busy => "busy",
-            Self::Idle => "idle",
-            Self::Good => "good",
-        }
     }
 }

@@ -10,6 +10,7 @@ use shoal_proto::certificate::{Certificate, Issued, Setback};
 use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState, Volume};
 use shoal_proto::rollout::{Comparison, Verdict};
 use shoal_proto::task_state::TaskState;
+use strum::{EnumIter, IntoStaticStr};
 
 pub use self::lifecycle::Fact;
 use crate::slot::restart::should_restart;
@@ -47,7 +48,8 @@ pub enum Incident<'a> {
     VolumeMoveFailed(&'a Volume, &'a str),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EnumIter, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum RestartReason {
     Exited,
     OutOfMemory,

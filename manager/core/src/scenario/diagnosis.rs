@@ -22,8 +22,8 @@ fn kinds(world: &World, id: ServiceId) -> Vec<String> {
         .map(|one| {
             format!(
                 "{} {} {}",
-                one.severity.as_str(),
-                one.kind.as_str(),
+                one.severity.into_str(),
+                one.kind.into_str(),
                 one.tasks.len()
             )
         })

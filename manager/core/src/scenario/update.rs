@@ -105,7 +105,7 @@ fn stop_first_goes_slot_by_slot() {
     );
     let status = world.service(web).update_status.clone().expect("a status");
     assert_eq!(
-        (status.state.as_str(), status.message.as_str()),
+        (status.state.into_str(), status.message.as_str()),
         ("completed", "update completed")
     );
     assert_eq!((status.total_slots, status.failed_slots), (3, 0));

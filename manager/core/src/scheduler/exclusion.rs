@@ -68,29 +68,12 @@ fn describe(
     };
 
     Exclusion {
-        filter: filter_name(obstacle),
+        filter: obstacle.into_str(),
         message: sentence(obstacle, &count, needs),
         nodes: nodes
             .into_iter()
             .map(|(free, node)| (node.id, detail(obstacle, node, free)))
             .collect(),
-    }
-}
-
-const fn filter_name(obstacle: &Obstacle) -> &'static str {
-    match obstacle {
-        Obstacle::NotAvailable => "availability",
-        Obstacle::Cpu => "cpu",
-        Obstacle::Memory => "memory",
-        Obstacle::Generic(_) => "resource",
-        Obstacle::Constraint(_) => "constraint",
-        Obstacle::Platform(_) => "platform",
-        Obstacle::Plugin(_) => "plugin",
-        Obstacle::Image => "image",
-        Obstacle::Port(_) => "port",
-        Obstacle::MaxReplicas => "max-replicas",
-        Obstacle::Unwritable => "unwritable",
-        Obstacle::Disk => "disk",
     }
 }
 
@@ -109,6 +92,6 @@ fn absence(node: &Node) -> &'static str {
         (NodeState::Ready, Availability::Drain) => "drained",
         (NodeState::Ready, Availability::Pause) => "paused",
         (NodeState::Ready, Availability::Active) => "suspect",
-        (state, _) => state.as_str(),
+        (state, _) => state.into_str(),
     }
 }

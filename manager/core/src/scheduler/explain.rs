@@ -2,15 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use strum::IntoStaticStr;
+
 use super::node::{Candidate, Cluster, Needs};
 use crate::store::constraint;
 
 /// The first check that a node fails.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// The names are those of the filters in the API.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub(super) enum Obstacle {
+    #[strum(serialize = "availability")]
     NotAvailable,
     Cpu,
     Memory,
+    #[strum(serialize = "resource")]
     Generic(String),
     Constraint(String),
     Platform(String),
@@ -130,7 +136,7 @@ pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle
         .iter()
         .find(|port| candidate.has_port(**port))
     {
-        return Some((Obstacle::Port(format!("{port}/{}", protocol.as_str())), 0));
+        return Some((Obstacle::Port(format!("{port}/{}", protocol.into_str())), 0));
     }
 
     if needs.max_replicas > 0 && u64::from(candidate.of_service()) >= needs.max_replicas {

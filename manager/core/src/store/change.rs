@@ -318,7 +318,7 @@ pub enum ApplyError {
     AddressTaken { network: NetworkId, addr: Ipv4Addr },
     #[error(
         "port '{port}/{}' is already in use by {} as an ingress port",
-        protocol.as_str(),
+        protocol.into_str(),
         ObjectKey::Service(*service)
     )]
     PortTaken {

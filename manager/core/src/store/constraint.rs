@@ -152,7 +152,7 @@ impl Constraint {
             Key::Id => same(&node.id.to_string()),
             Key::Hostname => same(description.map_or("", |d| &d.hostname)),
             Key::Ip => self.matches_address(node.status.addr),
-            Key::Role => same(node.certificate_role.as_str()),
+            Key::Role => same(node.certificate_role.into_str()),
             Key::Os => same(description.map_or("", |d| &d.platform.os)),
             Key::Architecture => same(&normal_architecture(
                 description.map_or("", |d| &d.platform.architecture),

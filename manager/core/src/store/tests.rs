@@ -15,6 +15,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
+use strum::IntoEnumIterator;
 
 use super::index::Index;
 use super::{Restore, RestoreError, Store};
@@ -636,9 +637,12 @@ fn change(step: &Step) -> Change {
                 },
             )
         }
-        Step::State(id, state) => patch(bits(id), in_state(TaskState::ALL[usize::from(*state)])),
+        Step::State(id, state) => patch(
+            bits(id),
+            in_state(TaskState::iter().nth(usize::from(*state)).unwrap()),
+        ),
         Step::Desired(id, state) => {
-            let desired_state = Some(TaskState::ALL[usize::from(*state)]);
+            let desired_state = TaskState::iter().nth(usize::from(*state));
             patch(
                 bits(id),
                 TaskPatch {

@@ -44,7 +44,7 @@ fn serve(
             tokio::spawn(async move {
                 let role = info
                     .subject
-                    .map_or(b'-', |subject| subject.role.as_str().as_bytes()[0]);
+                    .map_or(b'-', |subject| subject.role.into_str().as_bytes()[0]);
                 let _ = stream.write_all(&[role]).await;
                 let _ = stream.read_u8().await;
             });

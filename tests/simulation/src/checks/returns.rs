@@ -120,7 +120,7 @@ fn check_standby(store: &Store, task: &Task) -> Result<(), Violation> {
     {
         let text = format!(
             "is on standby beside its successor, which is {}",
-            other.status.state.as_str()
+            other.status.state.into_str()
         );
         return Err(violation(store, task, &text));
     }

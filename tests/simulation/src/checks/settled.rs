@@ -69,7 +69,7 @@ fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result
 
     let state = service.update_status.as_ref().map(|status| status.state);
     if let Some(state @ (UpdateState::Updating | UpdateState::RollbackStarted)) = state {
-        return Err(format!("service {name} is {}", state.as_str()));
+        return Err(format!("service {name} is {}", state.into_str()));
     }
 
     if service.is_rebalancing() {
@@ -155,7 +155,7 @@ fn check_node(store: &Store, hub: &mut Hub, expected: &Expected) -> Result<(), S
         .node(id)
         .ok_or_else(|| format!("node {id} is unknown"))?;
     if !node.status.is_responsive() {
-        let state = node.status.state.as_str();
+        let state = node.status.state.into_str();
         return Err(format!("node {name} is {state}: {}", node.status.message));
     }
 

@@ -337,7 +337,7 @@ impl Run {
             || node.manager.is_some() != is_manager
             || status.control_available != is_manager
         {
-            return Err(format!("{name} has not become a {}", role.as_str()));
+            return Err(format!("{name} has not become a {}", role.into_str()));
         }
         if !host.is_connected() {
             return Err(format!("{name} has no session: {}", status.error));

@@ -86,11 +86,7 @@ fn read_only_depth(bind: &BindOptions) -> Result<Option<ReadOnlyDepth>, ApiError
 }
 
 pub(super) fn mount_json(mount: &Mount) -> MountJson {
-    let kind = match mount.kind {
-        MountKind::Bind => "bind",
-        MountKind::Volume => "volume",
-        MountKind::Tmpfs => "tmpfs",
-    };
+    let kind = mount.kind.into_str();
     let bind = BindOptions::from(mount);
     let volume = VolumeOptions {
         no_copy: mount.no_copy,

@@ -25,22 +25,18 @@ pub(crate) fn node_spec(spec: model::NodeSpec) -> Result<NodeSpec, ApiError> {
 }
 
 pub(crate) fn role(text: &str) -> Result<NodeRole, ApiError> {
-    match text.to_ascii_lowercase().as_str() {
-        "worker" => Ok(NodeRole::Worker),
-        "manager" => Ok(NodeRole::Manager),
-        other => Err(ApiError::invalid(format!("invalid Role: {other:?}"))),
-    }
+    let text = text.to_ascii_lowercase();
+    text.parse()
+        .map_err(|_| ApiError::invalid(format!("invalid Role: {text:?}")))
 }
 
 /// Parses an availability. Empty text means `active`.
 pub(super) fn availability(text: &str) -> Result<Availability, ApiError> {
     match text.to_ascii_lowercase().as_str() {
-        "" | "active" => Ok(Availability::Active),
-        "pause" => Ok(Availability::Pause),
-        "drain" => Ok(Availability::Drain),
-        other => Err(ApiError::invalid(format!(
-            "invalid Availability: {other:?}"
-        ))),
+        "" => Ok(Availability::Active),
+        other => other
+            .parse()
+            .map_err(|_| ApiError::invalid(format!("invalid Availability: {other:?}"))),
     }
 }
 
@@ -59,8 +55,8 @@ pub(crate) fn node(
         spec: model::NodeSpec {
             name: node.spec.name.clone(),
             labels: node.spec.labels.clone(),
-            role: node.spec.role.as_str().to_owned(),
-            availability: node.spec.availability.as_str().to_owned(),
+            role: node.spec.role.into_str().to_owned(),
+            availability: node.spec.availability.into_str().to_owned(),
         },
         description: node
             .description
@@ -68,7 +64,7 @@ pub(crate) fn node(
             .map(description)
             .unwrap_or_default(),
         status: model::NodeStatus {
-            state: status.state.as_str().to_owned(),
+            state: status.state.into_str().to_owned(),
             message: status.message.clone(),
             addr: status.addr.map(|addr| addr.to_string()).unwrap_or_default(),
         },

@@ -12,7 +12,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::time::Timestamp;
 
-use super::{Resolve, duration, given_or, invalid_word, nanoseconds, task, unsupported};
+use super::{Resolve, duration, given_or, nanoseconds, task, unsupported, word};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -86,38 +86,32 @@ fn update_config(member: &str, config: &model::UpdateConfig) -> Result<UpdateCon
         parallelism: config.parallelism,
         delay: duration(&format!("{member}.Delay"), config.delay)?,
         failure_action: match config.failure_action.as_str() {
-            "" | "pause" => FailureAction::Pause,
-            "continue" => FailureAction::Continue,
-            "rollback" => FailureAction::Rollback,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "unrecognized update failure action {other}"
-                )));
-            }
+            "" => FailureAction::Pause,
+            other => other.parse().map_err(|_| {
+                ApiError::invalid(format!("unrecognized update failure action {other}"))
+            })?,
         },
         monitor: given_or(monitor, defaults.monitor),
         max_failure_ratio: ratio,
         order: match config.order.as_str() {
-            "" | "stop-first" => UpdateOrder::StopFirst,
-            "start-first" => UpdateOrder::StartFirst,
-            other => {
-                return Err(ApiError::invalid(format!(
-                    "unrecognized update order {other}"
-                )));
-            }
+            "" => UpdateOrder::StopFirst,
+            other => other
+                .parse()
+                .map_err(|_| ApiError::invalid(format!("unrecognized update order {other}")))?,
         },
     })
 }
 
 fn endpoint_spec(spec: &model::EndpointSpec) -> Result<EndpointSpec, ApiError> {
     Ok(EndpointSpec {
-        mode: match spec.mode.to_ascii_lowercase().as_str() {
-            "" | "vip" => EndpointMode::Vip,
-            "dnsrr" => EndpointMode::Dnsrr,
-            other => return Err(invalid_word("resolution mode", other)),
-        },
+        mode: any_case("resolution mode", &spec.mode, EndpointMode::Vip)?,
         ports: spec.ports.iter().map(port).collect::<Result<_, _>>()?,
     })
+}
+
+/// Like [`word`], but ignores the case of letters.
+fn any_case<T: std::str::FromStr>(member: &str, text: &str, default: T) -> Result<T, ApiError> {
+    word(member, &text.to_ascii_lowercase(), default)
 }
 
 fn port(port: &model::PortConfig) -> Result<PortConfig, ApiError> {
@@ -133,19 +127,10 @@ fn port(port: &model::PortConfig) -> Result<PortConfig, ApiError> {
     }
     Ok(PortConfig {
         name: port.name.clone(),
-        protocol: match port.protocol.to_ascii_lowercase().as_str() {
-            "" | "tcp" => Protocol::Tcp,
-            "udp" => Protocol::Udp,
-            "sctp" => Protocol::Sctp,
-            other => return Err(invalid_word("protocol", other)),
-        },
+        protocol: any_case("protocol", &port.protocol, Protocol::Tcp)?,
         target: number("TargetPort", port.target_port)?,
         published: number("PublishedPort", port.published_port)?,
-        mode: match port.publish_mode.to_ascii_lowercase().as_str() {
-            "" | "ingress" => PublishMode::Ingress,
-            "host" => PublishMode::Host,
-            other => return Err(invalid_word("publish mode", other)),
-        },
+        mode: any_case("publish mode", &port.publish_mode, PublishMode::Ingress)?,
         ..PortConfig::default()
     })
 }
@@ -204,7 +189,7 @@ pub(crate) fn service<'a>(
             .update_status
             .as_ref()
             .map(|status| model::UpdateStatus {
-                state: status.state.as_str().to_owned(),
+                state: status.state.into_str().to_owned(),
                 hold: status.hold,
                 is_comparing: shoal_manager_core::services::decisions::is_comparing(service),
                 started_at: when(status.started_at),
@@ -295,18 +280,15 @@ fn update_config_json(config: &UpdateConfig) -> model::UpdateConfig {
     model::UpdateConfig {
         parallelism: config.parallelism,
         delay: nanoseconds(config.delay),
-        failure_action: config.failure_action.as_str().to_owned(),
+        failure_action: config.failure_action.into_str().to_owned(),
         monitor: nanoseconds(config.monitor),
         max_failure_ratio: config.max_failure_ratio,
-        order: config.order.as_str().to_owned(),
+        order: config.order.into_str().to_owned(),
     }
 }
 
 fn endpoint_spec_json(spec: &EndpointSpec) -> model::EndpointSpec {
-    let mode = match spec.mode {
-        EndpointMode::Vip => "vip",
-        EndpointMode::Dnsrr => "dnsrr",
-    };
+    let mode = spec.mode.into_str();
     model::EndpointSpec {
         mode: mode.to_owned(),
         ports: spec.ports.iter().map(port_json).collect(),
@@ -314,13 +296,10 @@ fn endpoint_spec_json(spec: &EndpointSpec) -> model::EndpointSpec {
 }
 
 pub(super) fn port_json(port: &PortConfig) -> model::PortConfig {
-    let publish_mode = match port.mode {
-        PublishMode::Ingress => "ingress",
-        PublishMode::Host => "host",
-    };
+    let publish_mode = port.mode.into_str();
     model::PortConfig {
         name: port.name.clone(),
-        protocol: port.protocol.as_str().to_owned(),
+        protocol: port.protocol.into_str().to_owned(),
         target_port: port.target.into(),
         published_port: port.published.into(),
         publish_mode: publish_mode.to_owned(),

@@ -14,8 +14,7 @@ use shoal_engine::container::validate::logging::LogOptions;
 use shoal_engine::model::LogConfig;
 
 use super::{
-    Resolve, container, duration, given_or, invalid_word, nanoseconds, network, service,
-    unsupported,
+    Resolve, container, duration, given_or, nanoseconds, network, service, unsupported, word,
 };
 use crate::error::ApiError;
 use crate::swarm::model;
@@ -144,12 +143,7 @@ fn restart_policy(policy: &model::RestartPolicy) -> Result<RestartPolicy, ApiErr
         None => Ok(default),
     };
     Ok(RestartPolicy {
-        condition: match policy.condition.as_str() {
-            "" | "any" => RestartCondition::Any,
-            "none" => RestartCondition::None,
-            "on-failure" => RestartCondition::OnFailure,
-            other => return Err(invalid_word("RestartCondition", other)),
-        },
+        condition: word("RestartCondition", &policy.condition, RestartCondition::Any)?,
         delay: time("RestartPolicy.Delay", policy.delay, defaults.delay)?,
         max_attempts: policy.max_attempts.unwrap_or(defaults.max_attempts),
         window: time("RestartPolicy.Window", policy.window, defaults.window)?,
@@ -226,7 +220,7 @@ pub(super) fn log_driver_json(driver: &LogDriver) -> model::Driver {
 
 pub(super) fn restart_policy_json(policy: &RestartPolicy) -> model::RestartPolicy {
     model::RestartPolicy {
-        condition: policy.condition.as_str().to_owned(),
+        condition: policy.condition.into_str().to_owned(),
         delay: Some(nanoseconds(policy.delay)),
         max_attempts: Some(policy.max_attempts),
         window: policy.shown_window().map(nanoseconds),
@@ -321,7 +315,7 @@ pub(crate) fn task<'a>(
         node_id: task.node_id.map(|id| id.to_string()).unwrap_or_default(),
         status: model::TaskStatus {
             timestamp: status.timestamp.to_string(),
-            state: status.state.as_str().to_owned(),
+            state: status.state.into_str().to_owned(),
             message: status.message.clone(),
             err: task_error(task),
             lacks_address: status.cause == Some(shoal_proto::cause::Cause::NoAddress)
@@ -340,7 +334,7 @@ pub(crate) fn task<'a>(
                 ports: open_ports.map(service::port_json).collect(),
             },
         },
-        desired_state: task.desired_state.as_str().to_owned(),
+        desired_state: task.desired_state.into_str().to_owned(),
         networks_attachments: attachments.collect(),
         generic_resources: match task.node_id {
             Some(_) => generic_json(

@@ -83,7 +83,7 @@ fn summary(store: &Store, task: &Task, phase: TaskPhase) -> TaskSummary {
         node: task.node_id.map(|id| store.node_name(id)),
         image: task.spec.container.image.clone(),
         phase,
-        state: task.status.state.as_str(),
+        state: task.status.state.into_str(),
         since: task.status.timestamp.to_string(),
         error: error_with_restarts(task),
     }

@@ -80,7 +80,7 @@ pub(super) struct Selection {
 impl Selection {
     pub(super) fn new(store: &Store, filters: Filters) -> Result<Self, ApiError> {
         filters.check(&["id", "name", "node", "service", "stack", "state"])?;
-        let states = VolumeState::KNOWN.map(VolumeState::as_str);
+        let states = Vec::from_iter(VolumeState::known().map(<&str>::from));
         if let Some(text) = filters.get("state").find(|text| !states.contains(text)) {
             let states = states.join(", ");
             return Err(ApiError::invalid(format!(
@@ -134,7 +134,9 @@ impl Selection {
         self.has_name(&volume.name)
             && self.nodes.include(&volume.node_id, &volume.node)
             && self.filters.matches_exactly("id", &volume.id)
-            && self.filters.matches_exactly("state", volume.state.as_str())
+            && self
+                .filters
+                .matches_exactly("state", volume.state.into_str())
             && self.services.as_ref().is_none_or(is_used_by)
     }
 }

@@ -156,7 +156,7 @@ impl<'a> Joiner<'a> {
         };
         machine.row.say(&format!(
             "ready as the {} {}",
-            role.as_str(),
+            role.into_str(),
             shoal_render::human::printable(name_of(&node))
         ));
         Ok(())
@@ -216,7 +216,7 @@ impl<'a> Joiner<'a> {
         check_reach(machine, &remote_addrs).await?;
 
         let spec = TokenSpec {
-            role: role.as_str().to_owned(),
+            role: role.into_str().to_owned(),
             ttl: Some(TOKEN_LIFE_NS),
             uses: Some(1),
             labels,
@@ -271,7 +271,7 @@ async fn check_reach(machine: &Candidate<'_>, managers: &[String]) -> anyhow::Re
 pub(super) async fn remove_remainder(cluster: &Context, remainder: &Node) -> anyhow::Result<()> {
     cluster
         .change_node(&remainder.id, |spec| {
-            spec.role = Role::Worker.as_str().to_owned()
+            spec.role = Role::Worker.into_str().to_owned()
         })
         .await?;
     let remove = async || {

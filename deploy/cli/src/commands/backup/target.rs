@@ -51,7 +51,7 @@ struct AddArgs {
     #[command(flatten)]
     access: AccessFlags,
     /// Weekly check: "data" also reads a thirteenth of the contents [default: data]
-    #[arg(long, value_name = "EXTENT", value_parser = Checks::ALL.map(Checks::as_str))]
+    #[arg(long, value_name = "EXTENT", value_parser = Checks::ALL.map(<&str>::from))]
     check: Option<String>,
     /// Days, weeks and months of which the last backup stays [default: 7d,4w,6m]
     #[arg(long, value_name = "RETENTION")]
@@ -165,7 +165,7 @@ fn target_row(target: &BackupTarget) -> Row {
     };
     let checked = match target.checked_at.as_str() {
         _ if target.is_damaged => "damaged".to_owned(),
-        "" if target.check == Checks::None.as_str() => "never".to_owned(),
+        "" if target.check == Checks::None.into_str() => "never".to_owned(),
         "" => "not yet".to_owned(),
         time => to_the_second(time),
     };

@@ -54,7 +54,7 @@ fn table(packages: &[Installed]) -> String {
         let cells = [
             &package.name,
             &package.version,
-            package.kind.name(),
+            package.kind.into_str(),
             source,
             &package.path,
         ];

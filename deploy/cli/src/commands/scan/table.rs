@@ -3,6 +3,7 @@
 use shoal_api_types::{ScanReport, Vulnerability};
 use shoal_proto::vulnerability::Severity;
 use shoal_render::human::printable;
+use strum::IntoEnumIterator;
 
 use super::counted;
 
@@ -16,7 +17,7 @@ pub(crate) fn cells(found: &Vulnerability) -> String {
     };
     let cells = [
         &found.id,
-        found.severity.as_str(),
+        found.severity.into_str(),
         &found.package,
         &found.version,
         found.fixed_version.as_deref().unwrap_or("none"),
@@ -31,12 +32,12 @@ pub(crate) fn summary(reports: &[&ScanReport]) -> String {
     let found = reports.iter().flat_map(|report| &report.vulnerabilities);
     let label = |one: &Vulnerability| match one.excepted_until {
         Some(_) => "excepted",
-        None => one.severity.as_str(),
+        None => one.severity.into_str(),
     };
     let labels = Vec::from_iter(found.map(label));
 
     let mut parts = Vec::new();
-    let severities = Severity::ALL.into_iter().rev().map(Severity::as_str);
+    let severities = Severity::iter().rev().map(<&str>::from);
     for name in severities.chain(["excepted"]) {
         let count = labels.iter().filter(|label| **label == name).count();
         if count > 0 {

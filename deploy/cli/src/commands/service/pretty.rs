@@ -106,7 +106,7 @@ fn job_status(text: &mut String, status: Option<&JobStatus>) {
             " Iteration {}:\t{} {}{skipped} {}",
             run.iteration,
             run.started_at,
-            run.state.as_str(),
+            run.state.into_str(),
             run.error
         );
         text.push_str(line.trim_end());

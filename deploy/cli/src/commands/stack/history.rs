@@ -62,7 +62,7 @@ impl HistoryArgs {
             ("Revision", revision.number.to_string()),
             ("CreatedSince", since(&revision.created_at, now) + " ago"),
             ("CreatedAt", revision.created_at.clone()),
-            ("State", revision.state.as_str().to_owned()),
+            ("State", revision.state.into_str().to_owned()),
             ("Changes", ellipsis(&changes.join(", "), width)),
             ("Error", ellipsis(&revision.message, width)),
             (

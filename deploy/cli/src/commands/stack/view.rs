@@ -52,7 +52,7 @@ fn stack_row(stack: Stack) -> Row {
         ("Name", stack.name),
         ("Services", stack.services.len().to_string()),
         ("Revision", stack.revision.to_string()),
-        ("State", stack.state.as_str().to_owned()),
+        ("State", stack.state.into_str().to_owned()),
         ("Error", stack.message),
     ])
 }

@@ -27,7 +27,7 @@ Example:
 )]
 pub(super) struct CreateArgs {
     /// A viewer reads, a deployer also changes its stacks, and an admin has all rights
-    #[arg(long, value_parser = UserRole::ALL.map(UserRole::as_str))]
+    #[arg(long, value_parser = UserRole::ALL.map(<&str>::from))]
     role: String,
     /// Stack that a deployer may change; can be repeated
     #[arg(long, value_name = "NAME")]

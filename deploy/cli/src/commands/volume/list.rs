@@ -156,7 +156,7 @@ fn cluster_row(volume: &ClusterVolume) -> Row {
                 .map_or_else(|| "N/A".to_owned(), cluster::size),
         ),
         ("Services", volume.services.join(", ")),
-        ("State", volume.state.as_str().to_owned()),
+        ("State", volume.state.into_str().to_owned()),
         ("Copies", copies(volume)),
         ("Message", cluster::message(volume)),
     ])

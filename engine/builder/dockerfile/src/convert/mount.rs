@@ -2,13 +2,15 @@
 
 use shoal_buildkit::pb;
 use shoal_proto::boolean;
+use strum::EnumString;
 
 use super::{SCRATCH, path};
 use crate::Error;
 use crate::ast::{self, Pair};
 use crate::parse::nearest;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum MountKind {
     #[default]
     Bind,
@@ -104,14 +106,8 @@ impl Mount {
             |radix| u32::from_str_radix(value, radix).map_err(|_| "it must be a number".to_owned());
         match name {
             "type" => {
-                self.kind = match value.to_lowercase().as_str() {
-                    "bind" => MountKind::Bind,
-                    "cache" => MountKind::Cache,
-                    "tmpfs" => MountKind::Tmpfs,
-                    "secret" => MountKind::Secret,
-                    "ssh" => MountKind::Ssh,
-                    _ => return Err("it must be bind, cache, tmpfs, secret or ssh".to_owned()),
-                };
+                let kind = value.to_lowercase().parse();
+                self.kind = kind.map_err(|_| "it must be bind, cache, tmpfs, secret or ssh")?;
             }
             "target" | "dst" | "destination" => value.clone_into(&mut self.target),
             "source" | "src" => value.clone_into(&mut self.source),

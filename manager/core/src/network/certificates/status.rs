@@ -7,6 +7,7 @@ use shoal_proto::certificate::{AcmeSpec, Setback};
 use shoal_proto::route::{Route, is_local};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
+use strum::IntoStaticStr;
 
 use super::limits::{Budget, Exhausted, NEW_HOSTS_OF_DOMAIN, ORDERS_IN_PERIOD, ORDERS_OF_HOST};
 use super::wait::{self, Hold};
@@ -39,7 +40,8 @@ pub struct Status {
     pub message: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum State {
     /// The certificate comes from secrets of a service.
     Own,
@@ -53,17 +55,6 @@ pub enum State {
 }
 
 impl State {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Own => "own",
-            Self::Valid => "valid",
-            Self::Pending => "pending",
-            Self::NeedsTerms => "needs-terms",
-            Self::Failing => "failing",
-            Self::Expired => "expired",
-        }
-    }
-
     pub const fn needs_a_person(self) -> bool {
         matches!(self, Self::NeedsTerms | Self::Failing | Self::Expired)
     }

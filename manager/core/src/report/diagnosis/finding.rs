@@ -6,11 +6,13 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use shoal_proto::object::Task;
+use strum::IntoStaticStr;
 
 use crate::report::trouble::Trouble;
 use crate::scheduler::Exclusion;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Severity {
     Problem,
     /// Time alone may end the situation.
@@ -19,18 +21,10 @@ pub enum Severity {
     Note,
 }
 
-impl Severity {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Problem => "problem",
-            Self::Waiting => "waiting",
-            Self::Note => "note",
-        }
-    }
-}
-
 /// Findings of one severity have this order: the whole service, failures of tasks, and their consequences.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Scripts read the names, which `docs/operate/troubleshooting.md` explains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Kind {
     DataLeft,
     VolumeMove,
@@ -62,39 +56,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the name for scripts, which `docs/operate/troubleshooting.md` explains.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::DataLeft => "data-left",
-            Self::Backup => "backup",
-            Self::Certificate => "certificate",
-            Self::VolumeMove => "volume-move",
-            Self::Volume => "volume",
-            Self::JobFailed => "job-failed",
-            Self::JobStuck => "job-stuck",
-            Self::Requests => "requests",
-            Self::UpdatePaused => "update-paused",
-            Self::RolledBack => "rolled-back",
-            Self::Canary => "canary",
-            Self::Updating => "updating",
-            Self::OutOfMemory => "out-of-memory",
-            Self::Unhealthy => "unhealthy",
-            Self::MissingImage => "missing-image",
-            Self::Rejected => "rejected",
-            Self::Crashed => "crashed",
-            Self::Exited => "exited",
-            Self::NodeDown => "node-down",
-            Self::NoRestart => "no-restart",
-            Self::Blocked => "blocked",
-            Self::NoNode => "no-node",
-            Self::RestartDelay => "restart-delay",
-            Self::NotHealthyYet => "not-healthy-yet",
-            Self::Starting => "starting",
-            Self::Port => "port",
-            Self::DiskPressure => "disk-pressure",
-        }
-    }
-
     /// Returns whether the output of the container can tell more.
     pub const fn has_evidence(self) -> bool {
         self.is_about_health() || matches!(self, Self::OutOfMemory | Self::Crashed | Self::Exited)

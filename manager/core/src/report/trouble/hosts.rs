@@ -149,7 +149,7 @@ impl Host<'_> {
             let detail = format!(
                 "port {port}/{} of service {} is in use on this node, and stays with its program: stop \
                  the program, or publish another port",
-                protocol.as_str(),
+                protocol.into_str(),
                 service.spec.name
             );
             self.found.push(Trouble {

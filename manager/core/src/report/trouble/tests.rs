@@ -192,7 +192,7 @@ fn line(kind: Kind, text: &str) -> String {
     let word = |urgency| match urgency {
         Urgency::Bad => "error",
         Urgency::Warn => "warning",
-        other => other.as_str(),
+        other => other.into_str(),
     };
     let rated = |(name, urgency): (&str, Urgency)| match urgency == row.urgency {
         true => format!("`{name}`"),
@@ -209,7 +209,7 @@ fn line(kind: Kind, text: &str) -> String {
         Some(word(row.urgency).to_owned()),
         Some(text.trim().replace("../monitor/", "")),
         row.health.map(|one| rated(one.name_and_urgency())),
-        row.why.map(|one| format!("`{}`", one.as_str())),
+        row.why.map(|one| format!("`{}`", one.into_str())),
         row.doctor.map(check).map(rated),
         metric.or(row.node.map(|name| format!("`{name}` in `node inspect`"))),
     ];

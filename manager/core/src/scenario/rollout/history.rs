@@ -20,7 +20,7 @@ fn history(web: &Web) -> Vec<String> {
     let former = service.history.iter().map(|former| &former.revision);
     former
         .chain([&last])
-        .map(|one| format!("{} {}", one.number, one.outcome.as_str()))
+        .map(|one| format!("{} {}", one.number, one.outcome.into_str()))
         .collect()
 }
 

@@ -9,6 +9,7 @@
 
 use shoal_proto::requests::{Outcome, Outcomes};
 use shoal_proto::rollout::{Comparison, Verdict};
+use strum::IntoEnumIterator;
 
 use super::verdict::{
     FEWEST_REQUESTS, LARGEST_EXCESS, MOST_REQUESTS, highest_excess, is_worse, judge, lacks_measure,
@@ -85,7 +86,7 @@ impl Evidence {
 
     /// Returns the verdict, with the class that has decided it; `None` if the sum of the failures has.
     pub(super) fn judge(&self) -> (Verdict, Option<Outcome>) {
-        let mut classes = Outcome::ALL.into_iter();
+        let mut classes = Outcome::iter();
         match judge(self.comparison(None)) {
             Verdict::RollBack => (Verdict::RollBack, None),
             _ if let Some(class) = classes.find(|one| self.is_worse_in(*one)) => {

@@ -267,7 +267,7 @@ fn spares_cluster_ports(
             all.any(|taken| taken == (protocol, port))
         };
         if takes(spec) && !own.is_some_and(|service| takes(&service.spec)) {
-            let protocol = protocol.as_str();
+            let protocol = protocol.into_str();
             return Err(Failure::invalid(format!(
                 "port '{port}/{protocol}' is {purpose}: publish another one"
             )));
@@ -330,7 +330,7 @@ fn ports_are_free(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> R
         if !had && taken.count() >= AUTOMATIC_PORTS.len() {
             return Err(Failure::conflict(format!(
                 "no {} port from {} to {} is free: publish a specific port",
-                port.protocol.as_str(),
+                port.protocol.into_str(),
                 AUTOMATIC_PORTS.start(),
                 AUTOMATIC_PORTS.end()
             )));
