@@ -5,11 +5,11 @@ use std::path::Path;
 
 const PEM_BEGIN: &str = "-----BEGIN ";
 
-/// A file is binary, or is UTF-16 without a byte order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the file contains a NUL; save it as UTF-8")]
+#[error("the file contains {found}; save it as UTF-8")]
 pub struct NotText {
-    /// The line of the first NUL, counted from 1.
+    found: &'static str,
+    /// The first line with the fault, counted from 1.
     pub line: usize,
 }
 
@@ -29,9 +29,32 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let text = decode_unchecked(bytes);
     match text.split_once('\0') {
         Some((before, _)) => Err(NotText {
+            found: "a NUL",
             line: before.split('\n').count(),
         }),
         None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+    }
+}
+
+/// Returns the text of a file that configures something, where a replaced byte would give a wrong name or password.
+///
+/// # Errors
+/// Fails as [`decode`] does, and if a line other than a comment has an invalid byte.
+pub fn decode_exact(bytes: &[u8]) -> Result<String, NotText> {
+    let text = decode(bytes)?;
+    let is_damaged = |line: &str| {
+        line.contains(char::REPLACEMENT_CHARACTER) && !line.trim_start().starts_with('#')
+    };
+    let damaged = text
+        .split('\n')
+        .position(|line| line.split('\r').any(is_damaged));
+    match damaged {
+        // A valid file may contain the character itself.
+        Some(index) if encoding_rs::UTF_8.decode(bytes).2 => Err(NotText {
+            found: "an invalid byte",
+            line: index + 1,
+        }),
+        _ => Ok(text),
     }
 }
 
@@ -146,7 +169,13 @@ mod tests {
             (b"\0h\0i", 1),
             (b"\xff\xfe\0\0h\0\0\0", 1),
         ] {
-            assert_eq!(decode(bytes), Err(NotText { line }));
+            assert_eq!(
+                decode(bytes),
+                Err(NotText {
+                    found: "a NUL",
+                    line
+                })
+            );
         }
     }
 }

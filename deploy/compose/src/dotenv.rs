@@ -29,7 +29,8 @@ pub(crate) fn parse(
     pairs: &mut Pairs,
     report: &mut Report,
 ) -> Result<()> {
-    let text = crate::text::decode(file, bytes)?;
+    // As with Compose, a variable gets U+FFFD for invalid bytes.
+    let text = crate::text::of(file, shoal_proto::text::decode(bytes))?;
     let mut position = Position::start(file);
     let mut rest = text.as_str();
     loop {

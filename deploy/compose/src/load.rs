@@ -158,8 +158,10 @@ impl Loader<'_> {
         let mut documents = Vec::new();
         for path in paths {
             let file: Arc<Path> = path.as_path().into();
-            let text = text::decode(&file, &self.read(path, at)?)?;
-            self.report.warnings.extend(text::damage(&file, &text));
+            let text = text::of(
+                &file,
+                shoal_proto::text::decode_exact(&self.read(path, at)?),
+            )?;
             documents.extend(yaml::parse(&file, &text, &mut self.report)?);
         }
         Ok(documents)

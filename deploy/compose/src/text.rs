@@ -3,11 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use shoal_proto::text::NotText;
+
 use crate::diagnostic::{Diagnostic, Position, Result};
 
-/// Returns the text of a file with `\n` at the ends of its lines.
-pub(crate) fn decode(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
-    match shoal_proto::text::decode(bytes) {
+/// Returns a decoded file with `\n` at the ends of its lines, or its fault with the position.
+pub(crate) fn of(
+    file: &Arc<Path>,
+    decoded: std::result::Result<String, NotText>,
+) -> Result<String> {
+    match decoded {
         Ok(text) => Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
         Err(error) => {
             let mut position = Position::start(file);
@@ -17,21 +22,16 @@ pub(crate) fn decode(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
     }
 }
 
-/// Returns a warning at the first byte that [`decode`] has replaced.
-pub(crate) fn damage(file: &Arc<Path>, text: &str) -> Option<Diagnostic> {
-    let (before, _) = text.split_once(char::REPLACEMENT_CHARACTER)?;
-    let mut position = Position::start(file);
-    position.advance(before);
-    let message = "the file has bytes that are not UTF-8, which become U+FFFD; save it as UTF-8";
-    Some(Diagnostic::at(Some(&position), message))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn decoded(bytes: &[u8]) -> String {
-        decode(&Path::new("f").into(), bytes).unwrap_or_else(|error| error.to_string())
+        of(
+            &Path::new("f").into(),
+            shoal_proto::text::decode_exact(bytes),
+        )
+        .unwrap_or_else(|error| error.to_string())
     }
 
     #[test]
@@ -45,7 +45,9 @@ mod tests {
     fn other_bytes_are_named_with_their_position() {
         assert!(decoded(b"a: 1\n\0b: 2").starts_with("f:2:1: the file contains a NUL"));
 
-        let warning = damage(&Path::new("f").into(), &decoded(b"a: 1\nb: \xe9\n")).unwrap();
-        assert!(warning.to_string().starts_with("f:2:4: the file has bytes"));
+        assert!(
+            decoded(b"a: 1\nb: \xe9\n").starts_with("f:2:1: the file contains an invalid byte")
+        );
+        assert_eq!(decoded(b"# \xe9\na: 1"), "# \u{fffd}\na: 1");
     }
 }

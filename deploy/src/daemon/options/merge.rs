@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use nix::libc::O_NONBLOCK;
 use serde_json::{Map, Value};
-use shoal_proto::text::decode;
+use shoal_proto::text::decode_exact;
 
 use super::command_line::DaemonOptions;
 use super::directive::{Directive, Effect, Kind, of_key};
@@ -93,7 +93,7 @@ impl Source {
 
 fn read(path: &Path, named: bool) -> anyhow::Result<Map<String, Value>> {
     let text = match text(path) {
-        Ok(text) => decode(&text)?,
+        Ok(text) => decode_exact(&text)?,
         Err(error) if !named && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(Map::new());
         }
@@ -346,16 +346,17 @@ mod tests {
         type Encode = fn(&str) -> Vec<u8>;
         let utf8: Encode = |text| text.into();
         let latin1: Encode = |text| text.chars().map(|one| one.try_into().unwrap()).collect();
-        let cases: [(&str, Encode, &str, Option<&str>); 9] = [
-            ("", utf8, "é🐟", Some("é🐟")),
-            ("\u{feff}", utf8, "é🐟", Some("é🐟")),
-            ("\u{feff}", little, "é🐟", Some("é🐟")),
-            ("\u{feff}", big, "é🐟", Some("é🐟")),
-            ("", latin1, "café", Some("caf\u{fffd}")),
-            ("", little, "a", None),
-            ("", big, "a", None),
-            ("", utf8, "a\0b", None),
-            ("\u{feff}", little, "a\0b", None),
+        let cases: [(&str, Encode, &str, Result<&str, &str>); 10] = [
+            ("", utf8, "é🐟", Ok("é🐟")),
+            ("\u{feff}", utf8, "é🐟", Ok("é🐟")),
+            ("\u{feff}", little, "é🐟", Ok("é🐟")),
+            ("\u{feff}", big, "é🐟", Ok("é🐟")),
+            ("", latin1, "café", Err("an invalid byte")),
+            ("", utf8, "\u{fffd}", Ok("\u{fffd}")),
+            ("", little, "a", Err("a NUL")),
+            ("", big, "a", Err("a NUL")),
+            ("", utf8, "a\0b", Err("a NUL")),
+            ("\u{feff}", little, "a\0b", Err("a NUL")),
         ];
 
         for (mark, encode, value, expected) in cases {
@@ -366,11 +367,11 @@ mod tests {
                 of_dockerfile(file("FROM %")),
             ] {
                 match expected {
-                    Some(text) => assert_eq!(found.unwrap(), text),
-                    None => {
+                    Ok(text) => assert_eq!(found.unwrap(), text),
+                    Err(cause) => {
                         let refusal = found.unwrap_err();
-                        let message = "the file contains a NUL; save it as UTF-8";
-                        assert!(refusal.ends_with(message), "{refusal}");
+                        let message = format!("the file contains {cause}; save it as UTF-8");
+                        assert!(refusal.ends_with(&message), "{refusal}");
                     }
                 }
             }

@@ -63,7 +63,6 @@ pub async fn convert(request: Request, host: &dyn Host) -> Result<Outcome, Error
         }
         (_, file) => file?,
     };
-    warn_of_replaced_bytes(&request, host)?;
     let options = Options::parse(&request.options)?;
     let source = Source {
         request: &request,
@@ -79,25 +78,6 @@ pub async fn convert(request: Request, host: &dyn Host) -> Result<Outcome, Error
         Some(question) => source.answer(question).await.map(Outcome::Answer),
         None => source.build().await,
     }
-}
-
-/// Warns of the first line that has bytes which are not UTF-8, and is no comment.
-fn warn_of_replaced_bytes(request: &Request, host: &dyn Host) -> Result<(), Error> {
-    let text = crate::text::decode(&request.file_name, &request.text)?;
-    let is_damaged = |line: &str| {
-        line.contains(char::REPLACEMENT_CHARACTER) && !line.trim_start().starts_with('#')
-    };
-    if let Some(index) = text.lines().position(is_damaged) {
-        host.warn(crate::Warning {
-            detail: format!(
-                "{}: line {} has bytes that are not UTF-8, which become U+FFFD; save it as UTF-8",
-                request.file_name,
-                index + 1
-            ),
-            ..crate::Warning::default()
-        });
-    }
-    Ok(())
 }
 
 impl Source<'_> {

@@ -49,7 +49,7 @@ impl Ignore {
     /// Reads an ignore file.
     ///
     /// # Errors
-    /// Fails if a line is malformed, or if the file contains a NUL.
+    /// Fails if a line is malformed, or if the file is no text.
     pub fn parse(file_name: &str, text: &[u8]) -> Result<Self, Error> {
         let text = text::decode(file_name, text)?;
         let mut ignore = Self {

@@ -518,6 +518,7 @@ fn only_a_mark_selects_another_encoding() {
         "Dockerfile: the file contains a NUL; save it as UTF-8"
     );
     assert!(parse("Dockerfile", b"# caf\xe9\nFROM i").is_ok());
+    assert!(parse("Dockerfile", b"# a\rFROM i\rRUN caf\xe9").is_err());
 }
 
 proptest! {

@@ -69,15 +69,3 @@ fn only_the_classic_builder_names_unused_arguments() {
     );
     assert!(warnings(&options[1..]).is_empty());
 }
-
-#[test]
-fn a_replaced_byte_gets_a_warning_outside_comments() {
-    let host = host();
-    let text = "# caf\u{fffd}\nFROM base\nRUN caf\u{fffd}\n";
-    run(request(text, &[]), &host).unwrap();
-
-    let warnings = host.warnings.into_inner();
-    assert_eq!(warnings.len(), 1);
-    let detail = &warnings[0].detail;
-    assert!(detail.contains("line 3 has bytes that are not UTF-8"));
-}
