@@ -29,7 +29,6 @@ use super::overlay::plan::{network_mtu, node_address};
 use super::types::ClusterNetworkState;
 use findings::Findings;
 use packet::Message;
-pub(crate) use packet::VNI as PROBE_VNI;
 use sockets::{Receiver, Sender};
 
 /// Largest number of packets that a round reads, so that a flood cannot keep the daemon busy.

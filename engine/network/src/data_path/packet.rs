@@ -2,8 +2,8 @@
 
 use shoal_proto::id::NodeId;
 
-/// The allocator gives networks the identifiers above this one.
-pub(crate) const VNI: u32 = 4095;
+use crate::rules::members::PROBE_VNI;
+
 /// UDP port of the inner packet.
 pub(super) const INNER_PORT: u16 = 7;
 /// Length of a message without its padding.
@@ -51,7 +51,7 @@ impl Message {
 
         // VXLAN (RFC 7348), then Ethernet: destination, source and the type of IPv4.
         let mut packet = vec![8, 0, 0, 0];
-        packet.extend((VNI << 8).to_be_bytes());
+        packet.extend((PROBE_VNI << 8).to_be_bytes());
         packet.extend([0xff; 6]);
         packet.extend([2, 0, 0, 0, 0, 1, 8, 0]);
         let end = packet.len() + usize::from(inner);

@@ -10,10 +10,11 @@ use shoal_engine_sys::netns::Namespace;
 use shoal_proto::host_network::ETHERNET_MTU;
 
 use super::Path;
-use super::packet::{INNER_PORT, MESSAGE_BYTES, Message, VNI};
+use super::packet::{INNER_PORT, MESSAGE_BYTES, Message};
 use crate::core::Core;
 use crate::error::{NetworkError, Result};
 use crate::overlay::encrypted::no_tunnel;
+use crate::rules::members::PROBE_VNI;
 
 fn bind(addr: IpAddr, port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((addr, port))?;
@@ -60,7 +61,7 @@ impl Receiver {
             .map_err(NetworkError::io("create a network namespace"))?;
         let request = link::create_vxlan(&Vxlan {
             name: "probes",
-            vni: VNI,
+            vni: PROBE_VNI,
             local: path.local,
             port: path.port,
             mtu: ETHERNET_MTU,

@@ -19,7 +19,9 @@ use shoal_proto::id::NetworkId;
 use shoal_proto::spec::Protocol;
 
 use super::{PRIORITY_FILTER, accept, discard, protocol_number};
-use crate::data_path::PROBE_VNI;
+
+/// The VNI of the probes between nodes. The allocator gives networks the identifiers above this one.
+pub(crate) const PROBE_VNI: u32 = 4095;
 
 const NODES: &str = "overlay_nodes";
 const LOST: &str = "overlay_lost";
