@@ -20,7 +20,6 @@ use tonic::Status;
 use super::service::{due_role, removed, role_of_returning};
 use super::{Grant, Request, tokens};
 use crate::inner::Inner;
-use crate::old;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 
