@@ -5,10 +5,9 @@
 //! could start another writer of a task's data, so they send a [`Restraint`] with the task. The node checks the rest.
 
 use serde::{Deserialize, Serialize};
-use strum::EnumString;
 
 use crate::object::{Cluster, Task, TaskStatus};
-use crate::spec::{NodeRole, RestartCondition};
+use crate::spec::{NodeRole, RestartCondition, SecretStorage};
 
 /// The reason why a node that boots alone must not start a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,18 +29,6 @@ impl Restraint {
             Self::Volume => "another node may have taken over its volume",
         }
     }
-}
-
-/// The nodes that store the secrets of their tasks, and the keys of routes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
-#[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
-pub enum SecretStorage {
-    None,
-    /// Managers without autolock, whose raft log has the secrets anyway.
-    #[default]
-    Managers,
-    All,
 }
 
 /// The reason why a service would not work after a reboot without managers, although its user has not chosen that.

@@ -1,33 +1,13 @@
 //! The certificates of routed hosts, and the keys with which the cluster gets them.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::CertificateId;
 use crate::object::Meta;
+use crate::route::{KeyPair, Private};
 use crate::time::Timestamp;
-
-/// Text with a private key, which logs do not show.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Private(pub String);
-
-impl fmt::Debug for Private {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("<private>")
-    }
-}
-
-/// A chain of certificates, the leaf first, and its key. Both are PEM, and may have other blocks beside theirs.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct KeyPair {
-    /// A secret can have the key and the chain in one text.
-    pub chain: Private,
-    pub key: Private,
-}
 
 /// The keys that the cluster makes for its routes. Each is `None` until it is needed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -152,30 +132,4 @@ pub enum CertificateRequest {
     Remove(String),
     /// Ends the wait after a failure. A user asks for this.
     Retry(String),
-}
-
-/// The cluster's settings for ACME.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AcmeSpec {
-    pub agrees_to_terms: bool,
-    /// `None` selects Let's Encrypt.
-    pub directory: Option<String>,
-    pub email: Option<String>,
-    /// Name of a config with further roots for the connection to the directory.
-    pub root: Option<String>,
-    /// Name of a secret with `KEY-ID:HMAC-KEY`.
-    pub external_account: Option<String>,
-}
-
-impl AcmeSpec {
-    pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
-    pub fn directory(&self) -> &str {
-        self.directory.as_deref().unwrap_or(Self::LETS_ENCRYPT)
-    }
 }

@@ -14,8 +14,8 @@
 
 mod shared;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Serialize, Serializer};
 
 /// Room for the status of a task. An empty buffer would grow six times for each.
 const FIRST_BYTES: usize = 256;
@@ -55,6 +55,10 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 /// Lets a field that older releases lack stay out of the bytes.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+pub trait SerializeSparse {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
 }
 
 #[cfg(test)]

@@ -62,3 +62,14 @@ mod wire_codec;
 pub mod wire {
     tonic::include_proto!("shoal.v1");
 }
+
+// The large types, whose codec is compiled once; see `codec/shared.rs`.
+shared_codec! {
+    assignment::AssignmentItem, backup::Protection, certificate::Certificate,
+    control::ControlRequest, control::ControlResponse, image::KeptImage, image::Tag,
+    object::Attachment, object::Cluster, object::Config, object::Endpoint, object::Network,
+    object::Node, object::NodeDescription, object::NodeStatus, object::Secret, object::Service,
+    object::Task, object::TaskStatus, object::UpdateStatus, object::Volume, problem::ProblemRecord,
+    receiver::Receiver, rollout::FormerSpec, spec::ImagePolicy, spec::NodeSpec, spec::ServiceSpec,
+    spec::TaskSpec, stack::Stack, stack::StackSpec, volume::VolumeReport,
+}

@@ -11,12 +11,9 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 use crate::assignment::{AssignmentItem, AssignmentSet};
+use crate::codec::SerializeSparse;
 use crate::object::{ContainerStatus, Task, TaskStatus};
 use crate::spec::{ContainerSpec, TaskSpec};
-
-pub trait SerializeSparse {
-    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
-}
 
 #[derive(Debug)]
 pub struct Sparse<'a, T>(pub &'a T);
@@ -57,7 +54,7 @@ pub fn differs<T: PartialEq + 'static>(value: &T, default: &T) -> bool {
 #[macro_export]
 macro_rules! sparse_fields {
     ($name:ident: $($field:ident $(=> $wrapper:ident)?),*) => {
-        impl $crate::sparse::SerializeSparse for $name {
+        impl $crate::codec::SerializeSparse for $name {
             fn serialize_sparse<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 use serde::ser::SerializeMap;
                 use std::sync::LazyLock;

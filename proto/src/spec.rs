@@ -5,6 +5,7 @@
 //! empty lists. Durations are `std::time::Duration`, sizes are in bytes, and CPU time is in
 //! billionths of a core, as in the Engine API.
 
+mod backup;
 mod cluster;
 mod container;
 mod host;
@@ -13,9 +14,11 @@ mod network;
 mod node;
 mod node_local;
 mod port_scope;
+mod schedule;
 mod service;
 mod volume;
 
+pub use backup::*;
 pub use cluster::*;
 pub use container::*;
 pub use host::*;
@@ -24,6 +27,7 @@ pub use network::*;
 pub use node::*;
 pub use node_local::*;
 pub use port_scope::PortScope;
+pub use schedule::*;
 pub use service::*;
 pub use volume::*;
 

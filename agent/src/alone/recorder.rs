@@ -307,10 +307,9 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::certificate::KeyPair;
     use shoal_proto::codec;
     use shoal_proto::object::Secret;
-    use shoal_proto::route::{CertificateRecord, ProxyRecord};
+    use shoal_proto::route::{CertificateRecord, KeyPair, ProxyRecord};
     use shoal_proto::spec::SecretReference;
     use shoal_proto::task_state::TaskState;
 
@@ -335,7 +334,7 @@ mod tests {
         };
         let standings = BTreeMap::from([(task.id, standing)]);
         let pair = |key: &str| KeyPair {
-            key: shoal_proto::certificate::Private(key.to_owned()),
+            key: shoal_proto::route::Private(key.to_owned()),
             ..KeyPair::default()
         };
         let items = vec![

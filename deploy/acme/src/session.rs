@@ -12,7 +12,8 @@ use instant_acme::{
     Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName};
-use shoal_proto::certificate::{Account, KeyPair, Order, Private, Window};
+use shoal_proto::certificate::{Account, Order, Window};
+use shoal_proto::route::{KeyPair, Private};
 use shoal_proto::time::Timestamp;
 
 use crate::error::{Error, Loss};

@@ -7,11 +7,12 @@ use shoal_manager_core::network::certificates::Statuses;
 use shoal_manager_core::services::decisions::{Answers, Questions};
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::order::{Event, Order};
-use shoal_proto::certificate::{self, Account, Issued, KeyPair, Window};
+use shoal_proto::certificate::{self, Account, Issued, Window};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use shoal_proto::receiver::{Message, Receiver, Refusal};
+use shoal_proto::route::KeyPair;
 use shoal_proto::time::Timestamp;
 pub use tonic::async_trait;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shoal_manager_core::store::change::{ApplyError, Change, ObjectKey};
 use shoal_proto::codec;
+use shoal_proto::codec::SerializeSparse;
 use shoal_proto::id::NodeId;
-use shoal_proto::sparse::SerializeSparse;
 use shoal_proto::time::Timestamp;
 
 /// Decoded contents of an entry.

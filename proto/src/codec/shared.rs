@@ -3,15 +3,10 @@
 //! ## Design notes
 //! Derived implementations are generic. An optimised crate therefore compiles its own copy for every type that its
 //! messages contain, down to the last field of a spec. The compiler makes one exception: it links to a dependency's
-//! copy of a function that is marked `#[inline(never)]`. A derived function cannot have that mark, so each type below
-//! says `#[serde(remote = "Self")]`, which derives plain functions, and gets its traits here.
+//! copy of a function that is marked `#[inline(never)]`. A derived function cannot have that mark, so each such type
+//! says `#[serde(remote = "Self")]`, which derives plain functions, and gets its traits from the list in `lib.rs`.
 //!
-//! A type belongs here if it is large, and another crate encodes it or a type that contains it.
-
-use crate::{
-    assignment, backup, certificate, control, image, object, problem, receiver, rollout, spec,
-    stack, volume,
-};
+//! A type belongs in that list if it is large, and another crate encodes it or a type that contains it.
 
 /// Implements `Serialize` and `Deserialize` for types with `#[serde(remote = "Self")]`, and compiles both for the codec.
 #[macro_export]
@@ -37,14 +32,4 @@ macro_rules! shared_codec {
             static _DECODE: fn(&[u8]) -> Result<$name, $crate::codec::DecodeError> = $crate::codec::decode;
         };
     )*};
-}
-
-shared_codec! {
-    assignment::AssignmentItem, backup::Protection, certificate::Certificate,
-    control::ControlRequest, control::ControlResponse, image::KeptImage, image::Tag,
-    object::Attachment, object::Cluster, object::Config, object::Endpoint, object::Network,
-    object::Node, object::NodeDescription, object::NodeStatus, object::Secret, object::Service,
-    object::Task, object::TaskStatus, object::UpdateStatus, object::Volume, problem::ProblemRecord,
-    receiver::Receiver, rollout::FormerSpec, spec::ImagePolicy, spec::NodeSpec, spec::ServiceSpec,
-    spec::TaskSpec, stack::Stack, stack::StackSpec, volume::VolumeReport,
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::row::{Allowed, Extension, Flag, Group, parse_duration};
-use crate::backup::Retention;
-use crate::spec::ServiceSpec;
+use crate::spec::{Retention, ServiceSpec};
 
 pub const BACKUP: &str = "shoal.backup";
 pub const BACKUP_COMMAND: &str = "shoal.backup-command";

@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{backups, host, ports, routes};
 use crate::boolean;
-use crate::job::{Missed, Overlap};
-use crate::spec::{Labels, ServiceSpec};
+use crate::spec::{Labels, Missed, Overlap, ServiceSpec};
 
 /// The cluster has a setting with this label, too.
 pub const BOOT_ALONE: &str = "shoal.boot-alone";

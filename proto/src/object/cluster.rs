@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
-use crate::backup::{Retention, Target};
+use crate::backup::Target;
 use crate::certificate::RouteKeys;
 use crate::id::{ClusterId, NodeId};
-use crate::spec::{AddressPools, ClusterSpec};
+use crate::spec::{AddressPools, ClusterSpec, Retention};
 use crate::time::Timestamp;
 
 /// The cluster itself. Exactly one exists after the first manager was created.

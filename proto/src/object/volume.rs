@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::backup::Cover;
 use crate::codec::is_default;
 use crate::id::{NodeId, VolumeId};
+use crate::spec::Cover;
 use crate::time::Timestamp;
 use crate::volume::{Mark, NeededImage, Origin, Storage};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::certificate::Private;
+use super::Private;
 
 /// A path that no request can have.
 pub const CLOSED_PATH: &str = "/#";

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use strum::EnumString;
 
 use super::service::LogDriver;
 use super::{ImagePolicy, Labels};
-use crate::alone::SecretStorage;
 use crate::dashboard::AccessSpec;
 use crate::encryption::EncryptionSpec;
 use crate::route::RoutingSpec;
@@ -233,4 +233,16 @@ mod payload {
         }
         deserializer.deserialize_byte_buf(Bytes)
     }
+}
+
+/// The nodes that store the secrets of their tasks, and the keys of routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum SecretStorage {
+    None,
+    /// Managers without autolock, whose raft log has the secrets anyway.
+    #[default]
+    Managers,
+    All,
 }

@@ -309,3 +309,22 @@ impl Ulimit {
         "stack",
     ];
 }
+
+/// The origin of the digest in the image of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DigestSource {
+    /// The image has no digest, or its origin was not stored.
+    #[default]
+    Unknown,
+    /// A tag of the cluster. A forced update resolves the tag again.
+    ClusterTag,
+    /// A registry or the user.
+    Fixed,
+}
+
+impl DigestSource {
+    pub fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}

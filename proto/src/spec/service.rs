@@ -8,14 +8,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
-use super::Labels;
-use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
+use super::{BackupSpec, ContainerSpec, DigestSource, Labels, Schedule};
 use crate::autoscale::Autoscale;
-use crate::backup::BackupSpec;
-use crate::image::DigestSource;
-use crate::job::Schedule;
 use crate::platform::go_architecture;
 use crate::route::Route;
 

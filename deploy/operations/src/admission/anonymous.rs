@@ -11,8 +11,7 @@ use shoal_engine::image::reference::Reference;
 use shoal_engine::model::ImageConfig;
 use shoal_engine::registry::{FindRequest, Located};
 use shoal_manager::ManagerHandle;
-use shoal_proto::image::DigestSource;
-use shoal_proto::spec::{Mount, MountKind, ServiceSpec};
+use shoal_proto::spec::{DigestSource, Mount, MountKind, ServiceSpec};
 
 use crate::policy::services::login_of;
 use crate::remote;

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use shoal_acme::{Flaw, inspect, missing_issuer};
 use shoal_manager_core::network::routes::secret_named;
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::route::Route;
+use shoal_proto::route::{KeyPair, Private, Route};
 use shoal_proto::spec::{SecretReference, SecretSpec, ServiceSpec};
 use shoal_proto::time::Timestamp;
 

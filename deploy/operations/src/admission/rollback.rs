@@ -12,9 +12,8 @@ use shoal_manager_core::services::revision;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::image::DigestSource;
 use shoal_proto::rollout::Steering;
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{DigestSource, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use crate::policy::services::login_of;

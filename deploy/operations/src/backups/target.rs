@@ -12,11 +12,11 @@ use shoal_manager::duty::backups::{Nodes, Reporter, compare, repository, reposit
 use shoal_manager_core::store::Store;
 use shoal_proto::backup::check::Checks;
 use shoal_proto::backup::{
-    BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Retention, Target,
+    BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Target,
 };
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::spec::{RegistryAuth, ServiceSpec};
+use shoal_proto::spec::{RegistryAuth, Retention, ServiceSpec};
 
 use super::Backups;
 use super::keys::Keys;

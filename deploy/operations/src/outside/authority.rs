@@ -5,9 +5,9 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager::duty::{Authority, Rebuff, async_trait};
 use shoal_manager_core::network::certificates::account;
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{Account, Issued, KeyPair, Order, Window};
+use shoal_proto::certificate::{Account, Issued, Order, Window};
 use shoal_proto::error::Failure;
-use shoal_proto::route::HTTP_PORT;
+use shoal_proto::route::{HTTP_PORT, KeyPair};
 use shoal_proto::text;
 use shoal_proto::time::Timestamp;
 

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::Retention;
 use shoal_proto::extension::{Allowed, Extended};
-use shoal_proto::spec::{HostOptions, ServiceSpec};
+use shoal_proto::spec::{HostOptions, Retention, ServiceSpec};
 
 use super::ownership::{Refusal, Scope, Verdict};
 use super::routes;

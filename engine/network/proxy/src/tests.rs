@@ -21,10 +21,9 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use http_body_util::channel::{Channel, Sender};
 use hyper::body::{Bytes, Incoming};
-use shoal_proto::certificate::KeyPair;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::requests::ServiceCounts;
-use shoal_proto::route::{CertificateRecord, parse_routes};
+use shoal_proto::route::{CertificateRecord, KeyPair, parse_routes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 

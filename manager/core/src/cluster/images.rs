@@ -13,9 +13,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{CopyState, DigestSource, KeptImage};
+use shoal_proto::image::{CopyState, KeptImage};
 use shoal_proto::object::NodeState;
-use shoal_proto::spec::{NodeRole, ServiceSpec};
+use shoal_proto::spec::{DigestSource, NodeRole, ServiceSpec};
 
 use crate::store::Store;
 

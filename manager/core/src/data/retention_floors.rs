@@ -75,11 +75,11 @@ fn choices<'a>(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::backup::Retention;
     use shoal_proto::control::StackRequest;
     use shoal_proto::level::LEVEL;
     use shoal_proto::object::User;
     use shoal_proto::object::UserRole;
+    use shoal_proto::spec::Retention;
     use shoal_proto::stack::StackService;
 
     use super::*;

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::certificate::{KeyPair, Private};
 use shoal_proto::object::{Node, Secret, Service};
 use shoal_proto::route::{
-    Guard, HTTP_PORT, HTTPS_PORT, OwnCertificate, Route, is_below, is_local, parse_users,
+    Guard, HTTP_PORT, HTTPS_PORT, KeyPair, OwnCertificate, Private, Route, is_below, is_local,
+    parse_users,
 };
 use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
 use shoal_proto::text::mend_pem;

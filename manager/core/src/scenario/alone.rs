@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-use shoal_proto::alone::{Obstacle, Restraint, SecretStorage};
+use shoal_proto::alone::{Obstacle, Restraint};
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::extension::BOOT_ALONE;
@@ -17,7 +17,7 @@ use shoal_proto::rollout::Outcome;
 use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
     FailureAction, FileTarget, Mount, MountKind, RestartCondition, SecretReference, SecretSpec,
-    ServiceSpec, UpdateConfig, UpdateOrder, VolumeAffinity,
+    SecretStorage, ServiceSpec, UpdateConfig, UpdateOrder, VolumeAffinity,
 };
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;

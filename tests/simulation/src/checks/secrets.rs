@@ -2,7 +2,7 @@
 
 use shoal_kit::unlock_key::UnlockKey;
 use shoal_manager_core::store::Store;
-use shoal_proto::alone::SecretStorage;
+use shoal_proto::spec::SecretStorage;
 
 use crate::host::Host;
 use crate::workload::site::SECRET;

@@ -12,12 +12,11 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use shoal_manager_core::store::Store;
-use shoal_proto::alone::SecretStorage;
 use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
-use shoal_proto::spec::{RestartCondition, ServiceMode, VolumeAffinity};
+use shoal_proto::spec::{RestartCondition, SecretStorage, ServiceMode, VolumeAffinity};
 use tokio::time::sleep;
 
 use super::gap::separated;

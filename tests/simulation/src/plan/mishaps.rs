@@ -9,11 +9,12 @@ use shoal_manager::duty::backups::{Nodes, Reporter, check, perform, repair};
 use shoal_manager_core::data::backups::Subject;
 use shoal_manager_core::report::trouble::{Kind, Trouble};
 use shoal_manager_core::store::Store;
+use shoal_proto::backup::Chore;
 use shoal_proto::backup::check::{Checks, Extent, PARTS};
-use shoal_proto::backup::{BackupSpec, Chore};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
+use shoal_proto::spec::BackupSpec;
 use shoal_proto::volume::CopyState;
 use tokio::time::sleep;
 

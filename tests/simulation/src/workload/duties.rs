@@ -7,12 +7,12 @@ use std::time::Duration;
 use shoal_manager_core::store::Store;
 use shoal_proto::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::backup::check::Checks;
-use shoal_proto::backup::{BackupRequest, BackupSpec, Hidden, Location, Retention, Target};
+use shoal_proto::backup::{BackupRequest, Hidden, Location, Target};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::object::Volume;
 use shoal_proto::receiver::{Form, ReceiverRequest};
 use shoal_proto::route::Route;
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{BackupSpec, Retention, ServiceSpec};
 
 use super::databases;
 use crate::volumes::PROTECTED;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use shoal_manager_core::store::Store;
-use shoal_proto::alone::SecretStorage;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::spec::{
     FileTarget, NetworkAttachmentSpec, RestartCondition, RestartPolicy, SecretReference,
-    SecretSpec, ServiceMode, ServiceSpec,
+    SecretSpec, SecretStorage, ServiceMode, ServiceSpec,
 };
 
 use super::{NETWORK, databases, update_cluster};

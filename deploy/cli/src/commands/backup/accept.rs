@@ -3,7 +3,7 @@
 use clap::Args;
 use shoal_client::context::Context;
 use shoal_client::{Request, escape, unless_missing};
-use shoal_proto::backup::Cover;
+use shoal_proto::spec::Cover;
 use shoal_render::{human, output};
 
 /// Accept that a service has lost its protection, has unsaved data, or has lost writes

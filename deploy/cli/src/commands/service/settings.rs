@@ -2,11 +2,10 @@
 
 use clap::Args;
 use shoal_api_types::Labels;
-use shoal_proto::backup::Cover;
 use shoal_proto::extension::backups::{BACKUP, VOLUME_COPIES};
 use shoal_proto::extension::host::SECURITY_OPT;
 use shoal_proto::extension::ports::{PUBLISH_ON, merge_publish_on};
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{Cover, ServiceSpec};
 
 use crate::commands::container::body::security_option;
 use crate::parse::settings::SettingFlags;

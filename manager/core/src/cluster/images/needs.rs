@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::image::{DigestSource, ImageNames, ImageNeed, ImageRank};
+use shoal_proto::image::{ImageNames, ImageNeed, ImageRank};
 use shoal_proto::object::Service;
 use shoal_proto::rollout::Outcome;
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{DigestSource, ServiceSpec};
 
 use super::in_use;
 use crate::store::Store;

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::backup::{Cover, Protection};
+use shoal_proto::backup::Protection;
 use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
+use shoal_proto::spec::Cover;
 use shoal_proto::volume::Storage;
 
 use super::records;

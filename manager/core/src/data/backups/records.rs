@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_proto::backup::{Chore, Cover, FailedRuns, Protection, RunNote, Runs};
+use shoal_proto::backup::{Chore, FailedRuns, Protection, RunNote, Runs};
+use shoal_proto::spec::Cover;
 use shoal_proto::time::Timestamp;
 
 use super::Subject;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use shoal_proto::backup::Retention;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::VolumeId;
+use shoal_proto::spec::Retention;
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;

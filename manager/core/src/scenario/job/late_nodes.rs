@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::job::Overlap;
+use shoal_proto::spec::Overlap;
 
 use super::schedule::{at, hourly};
 use super::*;

@@ -1,6 +1,6 @@
 //! Jobs with a schedule.
 
-use shoal_proto::job::{Missed, Overlap};
+use shoal_proto::spec::{Missed, Overlap};
 use shoal_proto::time::Timestamp;
 
 use super::*;

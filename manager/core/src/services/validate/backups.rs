@@ -1,10 +1,9 @@
 //! Refuses settings for backups and standby copies that would protect nothing.
 
-use shoal_proto::backup::BackupSpec;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups::{BACKUP, BACKUP_COMMAND, BACKUP_SCHEDULE, VOLUME_COPIES};
 use shoal_proto::object::Service;
-use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
+use shoal_proto::spec::{BackupSpec, ServiceSpec, VolumeAffinity};
 
 use crate::store::calendar::Calendar;
 use crate::store::{Store, no_target};

@@ -8,17 +8,15 @@ use std::time::Duration;
 use shoal_proto::ailment::Ailments;
 use shoal_proto::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::backup::check::{Checks, Inspection};
-use shoal_proto::backup::{
-    BackupSpec, Chore, Cover, Hidden, Location, Protection, Retention, Runs, Target,
-};
+use shoal_proto::backup::{Chore, Hidden, Location, Protection, Runs, Target};
 use shoal_proto::cause::Cause;
-use shoal_proto::certificate::{Account, AcmeSpec, Certificate, Setback};
+use shoal_proto::certificate::{Account, Certificate, Setback};
 use shoal_proto::codec;
 use shoal_proto::encryption::TunnelEnd;
 use shoal_proto::extension::Extended;
 use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{DigestSource, KeptImage, Tag};
+use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::job::{JobFailure, JobStatus, Run};
 use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL};
 use shoal_proto::note::Note;
@@ -30,8 +28,8 @@ use shoal_proto::object::{
 use shoal_proto::problem::ProblemRecord;
 use shoal_proto::receiver::{Message, Receiver};
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
-use shoal_proto::route::{RoutingSpec, parse_routes};
-use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::route::{AcmeSpec, RoutingSpec, parse_routes};
+use shoal_proto::spec::{BackupSpec, Cover, DigestSource, Retention, VolumeAffinity};
 use shoal_proto::stack::{Dependency, Stack, StackService, Step};
 use shoal_proto::subnets::Subnet;
 use shoal_proto::time::Timestamp;
@@ -45,7 +43,7 @@ fn cluster() -> Object {
     cluster.spec.volume_bytes_per_second = Some(1);
     cluster.spec.excluded_subnets = vec!["10.1.0.0/16".parse().unwrap()];
     cluster.spec.boots_alone = Some(true);
-    cluster.spec.secret_storage = Some(shoal_proto::alone::SecretStorage::All);
+    cluster.spec.secret_storage = Some(shoal_proto::spec::SecretStorage::All);
     cluster.first_level = 4;
     cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));

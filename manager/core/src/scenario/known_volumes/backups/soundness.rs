@@ -1,7 +1,8 @@
 //! The list of problems tells whenever a restore or a promotion would fail.
 
+use shoal_proto::backup::Chore;
 use shoal_proto::backup::check::{Checks, Extent, Finding};
-use shoal_proto::backup::{Chore, Cover};
+use shoal_proto::spec::Cover;
 
 use super::*;
 use crate::data::backups::{Data, Subject, soundness};
