@@ -5,7 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = protox::compile(["proto/shoal.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")
-        .codec_path("crate::wire_codec::WireCodec")
+        .codec_path("crate::codec::wire::WireCodec")
         .compile_fds(files)?;
     Ok(())
 }

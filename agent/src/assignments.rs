@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_proto::assignment::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
-use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId, VolumeId};
-use shoal_proto::object::{Attachment, Config, Secret, Task};
-use shoal_proto::route::{CertificateRecord, ProxyRecord, RouteRecord};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::network::route::{CertificateRecord, ProxyRecord, RouteRecord};
+use shoal_proto::object::{Attachment, Config, Secret, Task, TaskState};
 use shoal_proto::volume::VolumeRecord;
 
 use crate::contents::Contents;

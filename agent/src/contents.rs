@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use shoal_proto::assignment::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, NetworkRecord};
-use shoal_proto::cluster_network::{ClusterNetwork, Published};
 use shoal_proto::id::NetworkId;
 
 #[derive(Debug, Clone, Default)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use shoal_kit::byte_stream::ByteStream;
-use shoal_proto::cause::Cause;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
+use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task};
 use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;

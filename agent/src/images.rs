@@ -7,7 +7,7 @@ use shoal_kit::call_format::FormatChannel;
 use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageAssignments, ImageNames, ImageNeed, ImageReport};
+use shoal_proto::object::image::{ImageAssignments, ImageNames, ImageNeed, ImageReport};
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
     AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest, FindImageResponse,

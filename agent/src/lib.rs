@@ -12,7 +12,7 @@
 //!
 //! ## Where to begin
 //! - A task runs: `life.rs` is the state machine that chooses the operations of its actor.
-//! - The node restarts or boots tasks without a manager: `alone.rs` and `proto/src/alone.rs`.
+//! - The node restarts or boots tasks without a manager: `alone.rs` and `proto/src/object/task/alone.rs`.
 //! - A volume is opened, closed or moved: `volumes.rs`.
 
 pub mod agent;

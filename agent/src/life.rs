@@ -10,11 +10,10 @@
 //! reported. If a session comes first, the end takes effect. Otherwise the same container starts again. An end that
 //! has taken effect is never taken back, because the managers may have heard of it.
 
-use shoal_proto::cause::{Cause, UNHEALTHY};
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::object::ContainerStatus;
+use shoal_proto::object::cause::{Cause, UNHEALTHY};
+use shoal_proto::object::{ContainerStatus, TaskState};
 use shoal_proto::spec::RestartCondition;
-use shoal_proto::task_state::TaskState;
 
 use crate::executor::{Exit, Observed};
 

@@ -111,7 +111,7 @@ impl Reporter {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::TaskState;
 
     use super::*;
 

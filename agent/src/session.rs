@@ -9,11 +9,11 @@ use shoal_kit::ca_client::{CaError, NODE_REMOVED, NODE_TWIN};
 use shoal_kit::call_format::CallFormat;
 use shoal_kit::reason;
 use shoal_proto::assignment::AssignmentSet;
+use shoal_proto::assignment::parts::{self, Parts};
+use shoal_proto::assignment::sparse::Sparse;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::level::{OLDEST_LEVEL, TooOld};
-use shoal_proto::parts::{self, Parts};
-use shoal_proto::sparse::Sparse;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire;
 use shoal_proto::wire::agent_message::Message as ToManager;
@@ -69,7 +69,7 @@ pub(crate) enum SessionError {
     #[error("cannot join the parts of a message of the manager")]
     Parts(#[from] parts::DecodeError),
     #[error("cannot read the assignments of the manager")]
-    Unpacking(#[from] shoal_proto::compact::UnpackError),
+    Unpacking(#[from] shoal_proto::assignment::compact::UnpackError),
     #[error(transparent)]
     Behind(Unusable),
     #[error(transparent)]
@@ -170,7 +170,7 @@ pub(crate) async fn run<E: Executor>(
     context.current_manager.send_replace(Some(client.clone()));
     let mut subscriptions = Subscriptions::new(Arc::clone(context.executor), client.clone());
     heartbeats.hear();
-    let mut reader = shoal_proto::compact::Reader::default();
+    let mut reader = shoal_proto::assignment::compact::Reader::default();
     let mut parts = Parts::default();
     let _description = context.follow_description(hello, sender.clone());
     let mut outbox = Outbox::new(&sender, context.reporter);

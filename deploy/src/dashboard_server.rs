@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use shoal_cli::pass_on;
 use shoal_client::{Client, Endpoint};
 use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error, Response};
-use shoal_proto::dashboard::PORT;
+use shoal_proto::spec::dashboard::PORT;
 use tokio::runtime::Builder;
 
 pub(crate) const VERB: &str = "dashboard-server";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use shoal_model::{NetworkStats, Stats};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 use crate::container::instance::Container;
 use crate::container::record::Record;

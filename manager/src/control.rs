@@ -21,7 +21,7 @@ use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
-use shoal_proto::note::Note;
+use shoal_proto::object::rollout::note::Note;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;

@@ -16,7 +16,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageAssignments, ImageNames, ImageReport, KeptImage};
+use shoal_proto::object::image::{ImageAssignments, ImageNames, ImageReport, KeptImage};
 use shoal_proto::wire::ControlMessage;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;

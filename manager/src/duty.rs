@@ -22,7 +22,7 @@ use futures::FutureExt;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::note::{MANAGERS, Note};
+use shoal_proto::object::rollout::note::{MANAGERS, Note};
 use shoal_proto::time::Timestamp;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

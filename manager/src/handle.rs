@@ -11,7 +11,7 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::note::Note;
+use shoal_proto::object::rollout::note::Note;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;

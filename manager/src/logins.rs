@@ -5,7 +5,7 @@
 
 use futures::future::BoxFuture;
 use shoal_proto::id::NodeId;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::TaskState;
 use shoal_proto::wire::RegistryLoginResponse;
 use tonic::Status;
 

@@ -15,8 +15,8 @@ use shoal_manager_core::cluster::tags::{
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageDescriptor, ImagePlatform};
 use shoal_proto::object::Service;
+use shoal_proto::object::image::{ImageDescriptor, ImagePlatform};
 use shoal_proto::spec::DigestSource;
 use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;

@@ -5,20 +5,25 @@
 //! network records that they use. A new item replaces the item with the same key. An agent that
 //! missed a difference requests the complete set again.
 
+pub mod cluster_network;
+pub mod compact;
+pub mod parts;
+pub mod sparse;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use crate::encryption::{PeerRecord, TunnelSpec};
 use crate::id::{
     AttachmentId, CertificateId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
 };
+use crate::network::encryption::{PeerRecord, TunnelSpec};
+use crate::network::route::{CertificateRecord, ProxyRecord, RouteRecord};
+use crate::network::subnets::{Subnet, Subnets};
 use crate::object::{Attachment, Config, Secret, Task};
-use crate::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use crate::spec::{EndpointMode, PortConfig};
-use crate::subnets::{Subnet, Subnets};
 use crate::volume::VolumeRecord;
 
 /// The key of an item.

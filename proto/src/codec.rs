@@ -13,6 +13,7 @@
 //! spec.
 
 mod shared;
+pub(crate) mod wire;
 
 use serde::de::DeserializeOwned;
 use serde::{Serialize, Serializer};

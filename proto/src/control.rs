@@ -8,24 +8,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::autoscale::Step;
-use crate::backup::BackupRequest;
-use crate::certificate::CertificateRequest;
-use crate::dashboard::SessionChange;
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
-use crate::image::{ImageReport, Tag};
+use crate::network::requests::SiteFailure;
+use crate::object::backup::BackupRequest;
+use crate::object::certificate::CertificateRequest;
+use crate::object::image::{ImageReport, Tag};
+use crate::object::problem::ProblemRequest;
+use crate::object::problem::receiver::ReceiverRequest;
+use crate::object::rollout::{Judgement, Steering};
+use crate::object::stack::StackService;
 use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
     TaskStatus, TokenSpec, User, UserCa,
 };
-use crate::problem::ProblemRequest;
-use crate::receiver::ReceiverRequest;
-use crate::requests::SiteFailure;
-use crate::rollout::{Judgement, Steering};
+use crate::spec::autoscale::Step;
+use crate::spec::dashboard::SessionChange;
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
-use crate::stack::StackService;
 use crate::volume::VolumeReport;
 
 /// A request to change the cluster. `version` is the version of the object on which the change is

@@ -4,53 +4,20 @@
 //! This crate contains only types. It reads no clock, generates no random numbers and performs no
 //! I/O.
 
-pub mod ailment;
-pub mod alone;
 pub mod assignment;
-pub mod autoscale;
-pub mod backup;
-pub mod bandwidth;
-pub mod boolean;
-pub mod cause;
-pub mod certificate;
-pub mod cluster_network;
 pub mod codec;
-pub mod compact;
 pub mod control;
-pub mod csv;
-pub mod dashboard;
-pub mod duration;
-pub mod encryption;
 pub mod error;
 pub mod extension;
 pub mod flaw;
-pub mod go_template;
-pub mod host_network;
 pub mod id;
-pub mod image;
-pub mod job;
 pub mod level;
-pub mod note;
+pub mod network;
 pub mod object;
-pub mod parts;
-pub mod platform;
-pub mod problem;
-pub mod receiver;
-pub mod requests;
-pub mod rollout;
-pub mod route;
-pub mod size;
-pub mod sparse;
 pub mod spec;
-pub mod stack;
-pub mod subnets;
-pub mod task_state;
-pub mod template;
-pub mod text;
+pub mod syntax;
 pub mod time;
 pub mod volume;
-pub mod vulnerability;
-mod wire_codec;
 
 /// Messages and services of the cluster port, generated from `proto/shoal.proto`.
 #[allow(
@@ -65,11 +32,12 @@ pub mod wire {
 
 // The large types, whose codec is compiled once; see `codec/shared.rs`.
 shared_codec! {
-    assignment::AssignmentItem, backup::Protection, certificate::Certificate,
-    control::ControlRequest, control::ControlResponse, image::KeptImage, image::Tag,
+    assignment::AssignmentItem, object::backup::Protection, object::certificate::Certificate,
+    control::ControlRequest, control::ControlResponse, object::image::KeptImage, object::image::Tag,
     object::Attachment, object::Cluster, object::Config, object::Endpoint, object::Network,
     object::Node, object::NodeDescription, object::NodeStatus, object::Secret, object::Service,
-    object::Task, object::TaskStatus, object::UpdateStatus, object::Volume, problem::ProblemRecord,
-    receiver::Receiver, rollout::FormerSpec, spec::ImagePolicy, spec::NodeSpec, spec::ServiceSpec,
-    spec::TaskSpec, stack::Stack, stack::StackSpec, volume::VolumeReport,
+    object::Task, object::TaskStatus, object::UpdateStatus, object::Volume,
+    object::problem::ProblemRecord, object::problem::receiver::Receiver,
+    object::rollout::FormerSpec, spec::ImagePolicy, spec::NodeSpec, spec::ServiceSpec,
+    spec::TaskSpec, object::stack::Stack, object::stack::StackSpec, volume::VolumeReport,
 }

@@ -1,11 +1,18 @@
 //! The objects of the replicated store. Most consist of a spec from the user and the state that the
 //! cluster added.
 
+pub mod backup;
+pub mod certificate;
 mod cluster;
+pub mod image;
+pub mod job;
 mod network;
 mod node;
+pub mod problem;
+pub mod rollout;
 mod root;
 mod service;
+pub mod stack;
 mod task;
 mod user;
 mod volume;

@@ -5,9 +5,11 @@
 //! empty lists. Durations are `std::time::Duration`, sizes are in bytes, and CPU time is in
 //! billionths of a core, as in the Engine API.
 
+pub mod autoscale;
 mod backup;
 mod cluster;
 mod container;
+pub mod dashboard;
 mod host;
 mod image_policy;
 mod network;
@@ -17,6 +19,7 @@ mod port_scope;
 mod schedule;
 mod service;
 mod volume;
+pub mod vulnerability;
 
 pub use backup::*;
 pub use cluster::*;

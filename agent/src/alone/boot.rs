@@ -8,9 +8,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use shoal_proto::assignment::{AssignmentItem, AssignmentSet, EndpointOwner};
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::object::{Task, TaskState, TaskStatus};
 use shoal_proto::spec::RestartCondition;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyState, Storage as Medium};
 use tokio::sync::watch;
@@ -241,8 +240,8 @@ fn plan(mut stored: Stored, facts: &BTreeMap<TaskId, Facts>, node: NodeId) -> Bo
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::alone::Restraint;
     use shoal_proto::assignment::EndpointRecord;
+    use shoal_proto::object::alone::Restraint;
     use shoal_proto::spec::RestartPolicy;
 
     use super::*;

@@ -308,10 +308,9 @@ pub(crate) async fn run(
 #[cfg(test)]
 mod tests {
     use shoal_proto::codec;
-    use shoal_proto::object::Secret;
-    use shoal_proto::route::{CertificateRecord, KeyPair, ProxyRecord};
+    use shoal_proto::network::route::{CertificateRecord, KeyPair, ProxyRecord};
+    use shoal_proto::object::{Secret, TaskState};
     use shoal_proto::spec::SecretReference;
-    use shoal_proto::task_state::TaskState;
 
     use super::*;
     use crate::alone::roster::Run;
@@ -334,7 +333,7 @@ mod tests {
         };
         let standings = BTreeMap::from([(task.id, standing)]);
         let pair = |key: &str| KeyPair {
-            key: shoal_proto::route::Private(key.to_owned()),
+            key: shoal_proto::network::route::Private(key.to_owned()),
             ..KeyPair::default()
         };
         let items = vec![

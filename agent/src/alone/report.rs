@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::alone::Restraint;
+use shoal_proto::object::alone::Restraint;
 use shoal_proto::time::Timestamp;
 
 use crate::AgentHandle;

@@ -12,9 +12,10 @@ use shoal_kit::entropy::Entropy;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
-use shoal_proto::object::{ContainerStatus, NetworkAttachment, NodeDescription, TaskStatus};
+use shoal_proto::object::{
+    ContainerStatus, NetworkAttachment, NodeDescription, TaskState, TaskStatus,
+};
 use shoal_proto::spec::PortConfig;
-use shoal_proto::task_state::TaskState;
 use tokio_util::sync::CancellationToken;
 
 use super::*;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use shoal_proto::route::KeyPair;
-use shoal_proto::text::mend_pem;
+use shoal_proto::network::route::KeyPair;
+use shoal_proto::syntax::text::mend_pem;
 use shoal_proto::time::Timestamp;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -130,7 +130,7 @@ fn covers(name: &str, host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::route::Private;
+    use shoal_proto::network::route::Private;
 
     use super::*;
 

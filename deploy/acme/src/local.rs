@@ -6,7 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyUsagePurpose, NameConstraints,
 };
-use shoal_proto::route::{KeyPair, LOCAL_DOMAINS, Private};
+use shoal_proto::network::route::{KeyPair, LOCAL_DOMAINS, Private};
 use shoal_proto::time::Timestamp;
 use time::OffsetDateTime;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::header::{HOST, LOCATION};
-use shoal_proto::route::HTTPS_PORT;
+use shoal_proto::network::route::HTTPS_PORT;
 
 use crate::transport::{client_builder, read};
 

@@ -12,8 +12,8 @@ use instant_acme::{
     Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName};
-use shoal_proto::certificate::{Account, Order, Window};
-use shoal_proto::route::{KeyPair, Private};
+use shoal_proto::network::route::{KeyPair, Private};
+use shoal_proto::object::certificate::{Account, Order, Window};
 use shoal_proto::time::Timestamp;
 
 use crate::error::{Error, Loss};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use shoal_acme::{Loss, Server, Session, local, register, self_check};
-use shoal_proto::certificate::Account;
+use shoal_proto::object::certificate::Account;
 use shoal_proto::time::Timestamp;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

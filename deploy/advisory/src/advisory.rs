@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_proto::time::Timestamp;
-use shoal_proto::vulnerability::Severity;
 
 use crate::ecosystem::Scope;
 use crate::range::Versions;

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_proto::time::{InvalidTimestamp, Timestamp};
-use shoal_proto::vulnerability::Severity;
 
 use crate::advisory::{Advisory, Affected, Head, Revision};
 use crate::ecosystem::Scope;
@@ -75,7 +75,7 @@ struct Outline {
 
 /// Keeps only the packages of supported ecosystems.
 pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
-    let text = shoal_proto::text::decode(bytes).map_err(|error| error.to_string())?;
+    let text = shoal_proto::syntax::text::decode(bytes).map_err(|error| error.to_string())?;
     if !text.trim_start().starts_with('{') {
         return Err("expected one JSON object".to_owned());
     }
@@ -99,7 +99,7 @@ pub(crate) fn parse(bytes: &[u8], now: Timestamp) -> Result<Advisory, String> {
 
 /// Returns a record that gives each package of an invalid one a gap; `None` if not even the id is readable.
 pub(crate) fn stand_in(bytes: &[u8], now: Timestamp) -> Option<Advisory> {
-    let text = shoal_proto::text::decode_unchecked(bytes);
+    let text = shoal_proto::syntax::text::decode_unchecked(bytes);
     let outline = match serde_json::from_str(&text) {
         Ok(outline) => outline,
         Err(_) => Outline {

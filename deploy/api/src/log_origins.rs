@@ -11,8 +11,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::Task;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Task, TaskState};
 use tokio::time::Instant;
 
 /// Time for which a task is remembered after its deletion, and after its first line.

@@ -12,7 +12,7 @@ use crate::query::{self, Query};
 use crate::server::Upgrade;
 use crate::version::ApiVersion;
 use shoal_engine::model::go_json::{self, Folded, JsonError, Tree};
-use shoal_proto::note::Note;
+use shoal_proto::object::rollout::note::Note;
 
 /// Longest JSON body in bytes. The longest valid one creates a config of 1000 KiB in base64.
 pub(crate) const JSON_LIMIT_BYTES: usize = 4 << 20;

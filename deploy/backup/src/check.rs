@@ -4,8 +4,8 @@
 //! A second look confirms missing data. Restic's lock would do so, too, but it holds up all backups, and cannot be
 //! written to a full disk or during a rehearsal.
 
-use shoal_proto::backup::order::Repository;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::Repository;
 
 use crate::damage::{Fault, Findings};
 use crate::job::Job;

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use shoal_proto::backup::order::KeyFiles;
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::object::backup::order::KeyFiles;
 use tokio::io::AsyncWriteExt;
 
 const MARKER: &str = "shoal-marker";

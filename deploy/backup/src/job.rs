@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use shoal_copier::{Control, Error, Summary, Target};
 use shoal_engine::Engine;
 use shoal_engine::volume::{Role, Spare};
-use shoal_proto::backup::order::{Item, Peer, Progress};
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::object::backup::order::{Item, Peer, Progress};
 use shoal_proto::volume::{Mark, NeededImage};
 use tokio_util::sync::{CancellationToken, DropGuard};
 

@@ -7,9 +7,9 @@
 
 use serde::Deserialize;
 use shoal_engine::image::digest::Hasher;
-use shoal_proto::backup::order::{Outcome, Repository};
-use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::object::backup::order::{Outcome, Repository};
+use shoal_proto::object::backup::{Hidden, Location};
 
 use crate::folder::{is_id, make_folder};
 use crate::job::Job;

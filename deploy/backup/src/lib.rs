@@ -30,7 +30,7 @@ mod worker;
 pub use files::{IMAGES_FOLDER, STATE_FILE, archive_of, digest_of};
 pub use job::{Membership, copy_failure};
 pub use offer::{Offer, Offered};
-pub use shoal_proto::backup::order::{
+pub use shoal_proto::object::backup::order::{
     Event, Item, KeyFiles, Order, Outcome, Peer, Point, Progress, Repository, Restore, Saved,
     Source, Ticket, WriteState,
 };

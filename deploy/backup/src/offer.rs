@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use shoal_engine::volume::Spare;
-use shoal_proto::backup::order::{Item, Point, Ticket};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::order::{Item, Point, Ticket};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Mark;
 use tokio_util::sync::CancellationToken;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use shoal_copier::{Control, Error, Mirrored, Pass, mirror};
 use shoal_engine::volume::{Outgoing, Spare};
-use shoal_proto::backup::order::Item;
-use shoal_proto::duration;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups::{BACKUP_COMMAND, BACKUP_PAUSE};
+use shoal_proto::object::backup::order::Item;
+use shoal_proto::syntax::duration;
 use tokio::time::Instant;
 
 use crate::job::{Job, begin_change, blocking, copy_failure, for_each, system_time, target};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use shoal_proto::backup::Location;
-use shoal_proto::backup::order::{Outcome, Repository, Saved};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::Location;
+use shoal_proto::object::backup::order::{Outcome, Repository, Saved};
 
 use crate::check::{Data, examine, require_answers, require_sound};
 use crate::damage::{Fault, Findings};

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
-use shoal_proto::backup::order::{Outcome, Repository, Saved};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::{Outcome, Repository, Saved};
 use shoal_proto::time::Timestamp;
 
 use crate::check;

@@ -15,9 +15,9 @@ use shoal_engine::container::{
     AttachOptions, OutputKind, OutputStream, RemoveOptions, WaitCondition,
 };
 use shoal_engine::model::{CreateRequest, InternalFile, Mount};
-use shoal_proto::backup::order::Repository;
-use shoal_proto::backup::{Hidden, Location};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::Repository;
+use shoal_proto::object::backup::{Hidden, Location};
 
 use crate::job::{Job, blocking};
 use crate::room;

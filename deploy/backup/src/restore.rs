@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_copier::Pass;
 use shoal_engine::volume::{Role, Spare};
-use shoal_proto::backup::order::{Item, Point, Repository};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::{Item, Point, Repository};
 
 use crate::job::{Job, begin_change, for_each};
 use crate::offer::discard;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_copier::{Pass, mirror};
 use shoal_engine::volume::{Role, Spare};
-use shoal_proto::backup::order::{Item, Point};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::{Item, Point};
 
 use crate::job::{Job, begin_change, copy_failure, for_each, system_time, target};
 

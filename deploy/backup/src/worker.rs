@@ -10,11 +10,11 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use shoal_engine::Engine;
 use shoal_engine::volume::{Role, Shadows};
-use shoal_proto::backup::order::{
-    Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket,
-};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::order::{
+    Event, Item, Order, Outcome, Point, Repository, Restore, Source, Ticket,
+};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Mark;
 use tokio::sync::{OnceCell, oneshot};

@@ -16,4 +16,4 @@ pub(crate) mod time;
 pub(crate) mod volume;
 pub(crate) mod words;
 
-pub(crate) use shoal_proto::{csv, duration};
+pub(crate) use shoal_proto::syntax::{csv, duration};

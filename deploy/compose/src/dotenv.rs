@@ -30,7 +30,7 @@ pub(crate) fn parse(
     report: &mut Report,
 ) -> Result<()> {
     // As with Compose, a variable gets U+FFFD for invalid bytes.
-    let text = crate::text::of(file, shoal_proto::text::decode(bytes))?;
+    let text = crate::text::of(file, shoal_proto::syntax::text::decode(bytes))?;
     let mut position = Position::start(file);
     let mut rest = text.as_str();
     loop {

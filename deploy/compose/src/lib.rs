@@ -14,7 +14,7 @@
 //! 3. For a stack, `stack.rs` makes one `StackRequest` for `/shoal/v1/stacks`. The API converts its specs
 //!    (`deploy/api/src/swarm/stacks.rs`).
 //! 4. The leader rehearses the request on a copy of the store (`manager/core/src/control/stack.rs`). `stack plan` ends
-//!    here. A deployment stores a new revision of the `Stack` (`proto/src/stack.rs`).
+//!    here. A deployment stores a new revision of the `Stack` (`proto/src/object/stack.rs`).
 //! 5. The planner of stacks (`manager/core/src/services/stack.rs`) writes each service when its dependencies are ready.
 //!    The client only watches.
 //!

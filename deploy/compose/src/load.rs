@@ -160,7 +160,7 @@ impl Loader<'_> {
             let file: Arc<Path> = path.as_path().into();
             let text = text::of(
                 &file,
-                shoal_proto::text::decode_exact(&self.read(path, at)?),
+                shoal_proto::syntax::text::decode_exact(&self.read(path, at)?),
             )?;
             documents.extend(yaml::parse(&file, &text, &mut self.report)?);
         }

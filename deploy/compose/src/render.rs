@@ -3,7 +3,7 @@
 mod yaml;
 
 use serde_json::Value as Json;
-use shoal_proto::duration;
+use shoal_proto::syntax::duration;
 
 use crate::Project;
 use crate::model::Document;

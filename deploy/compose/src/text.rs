@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use shoal_proto::text::NotText;
+use shoal_proto::syntax::text::NotText;
 
 use crate::diagnostic::{Diagnostic, Position, Result};
 
@@ -29,7 +29,7 @@ mod tests {
     fn decoded(bytes: &[u8]) -> String {
         of(
             &Path::new("f").into(),
-            shoal_proto::text::decode_exact(bytes),
+            shoal_proto::syntax::text::decode_exact(bytes),
         )
         .unwrap_or_else(|error| error.to_string())
     }

@@ -1,6 +1,6 @@
 //! The notations of Compose that differ from those of Docker's flags.
 
-use shoal_proto::duration;
+use shoal_proto::syntax::duration;
 
 /// Parses a duration such as `1m30s`, which may have weeks and days, and is not negative.
 pub fn nanoseconds(text: &str) -> Option<i64> {

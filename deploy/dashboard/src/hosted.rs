@@ -14,7 +14,7 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use shoal_proto::dashboard::SESSION_LIFE;
+use shoal_proto::spec::dashboard::SESSION_LIFE;
 use tokio::time::Instant;
 
 use crate::backend::{Backend, Call};

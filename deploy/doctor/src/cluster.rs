@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::User;
+use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 

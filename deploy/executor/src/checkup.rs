@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use shoal_engine::Engine;
-use shoal_proto::ailment::Ailments;
+use shoal_proto::object::ailment::Ailments;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};

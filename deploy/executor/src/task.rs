@@ -24,12 +24,12 @@ use shoal_engine::container::{
     RemoveOptions, StateWatch, StopOptions, TaskContainer, WaitCondition,
 };
 use shoal_engine::health::HealthStatus;
-use shoal_proto::cause::Cause;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::template::Values;
 use shoal_proto::object::{ContainerStatus, Task};
 use shoal_proto::spec::{PortConfig, PublishMode, RestartCondition};
-use shoal_proto::template::Values;
 use shoal_proto::volume::MountSet;
 use tokio::sync::watch;
 

@@ -18,7 +18,7 @@ use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
 use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
 use shoal_proto::error::Failure;
-use shoal_proto::note::Note;
+use shoal_proto::object::rollout::note::Note;
 use shoal_proto::spec::ServiceSpec;
 
 use crate::policy::Checker;

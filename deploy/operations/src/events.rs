@@ -9,10 +9,10 @@ use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::report::incident::{Fact, Incident, incidents};
 use shoal_manager_core::store::change::Object;
 use shoal_node::control::NodeControl;
-use shoal_proto::autoscale::Step;
-use shoal_proto::note::shown_author;
+use shoal_proto::object::rollout::note::shown_author;
+use shoal_proto::object::rollout::{Comparison, Verdict};
 use shoal_proto::object::{Node, Service, Task, Volume};
-use shoal_proto::rollout::{Comparison, Verdict};
+use shoal_proto::spec::autoscale::Step;
 use shoal_proto::time::Timestamp;
 use tokio::sync::Notify;
 
@@ -255,9 +255,9 @@ fn node_name(node: &Node) -> &str {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::Event;
-    use shoal_proto::note::{MANAGERS, Note};
+    use shoal_proto::object::rollout::note::{MANAGERS, Note};
+    use shoal_proto::object::rollout::{FormerSpec, Revision};
     use shoal_proto::object::{Secret, UpdateState, UpdateStatus};
-    use shoal_proto::rollout::{FormerSpec, Revision};
     use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec};
 
     use super::*;

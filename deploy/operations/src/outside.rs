@@ -16,7 +16,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
-use shoal_proto::receiver::{Message, Receiver, Refusal};
+use shoal_proto::object::problem::receiver::{Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
 
 pub(crate) use self::orders::start_here;

@@ -10,7 +10,7 @@ use shoal_manager::{ManagerHandle, MemberStatus};
 use shoal_manager_core::report::problems::{self, Outside};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
-use shoal_proto::problem::Problem;
+use shoal_proto::object::problem::Problem;
 use shoal_proto::time::Timestamp;
 
 use crate::certificates;

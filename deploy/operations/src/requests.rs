@@ -8,8 +8,8 @@ use shoal_manager_core::network::routes::serves;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::network::requests::NodeCounts;
 use shoal_proto::object::NodeState;
-use shoal_proto::requests::NodeCounts;
 
 use crate::remote;
 

@@ -2,8 +2,7 @@
 
 use shoal_api_types::TaskTarget;
 use shoal_manager_core::store::Store;
-use shoal_proto::object::{NodeState, Slot, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{NodeState, Slot, Task, TaskState};
 
 pub fn shown(store: &Store, task: &Task) -> TaskTarget {
     let node = task

@@ -8,8 +8,7 @@ use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::report::health::volume_urgency;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
-use shoal_proto::object::{MovePhase, Service, StandbyCopy, Usage, Volume};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{MovePhase, Service, StandbyCopy, TaskState, Usage, Volume};
 
 pub use measure::{Measurements, Sizes};
 

@@ -93,7 +93,7 @@ mod tests {
         let digest = "A".repeat(64);
         let text =
             format!("\u{feff}{digest} *shoal-arm64\r\n\r\n{digest}  shoal_0.4.0_arm64.deb\r\n");
-        let text = shoal_proto::text::decode(text.as_bytes()).unwrap();
+        let text = shoal_proto::syntax::text::decode(text.as_bytes()).unwrap();
         let listing = Listing::parse(&text).unwrap();
 
         assert_eq!(

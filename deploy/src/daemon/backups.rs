@@ -145,7 +145,7 @@ async fn back_up_if_due(
 pub(super) fn passphrase(file: &Path) -> anyhow::Result<Passphrase> {
     let unusable = || format!("cannot use the passphrase file {}", file.display());
     let content = std::fs::read(file).with_context(unusable)?;
-    let line = shoal_proto::text::passphrase(&content).map_err(anyhow::Error::msg);
+    let line = shoal_proto::syntax::text::passphrase(&content).map_err(anyhow::Error::msg);
     Ok(Passphrase::new(line.with_context(unusable)?))
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
 use shoal_node::Node;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::TaskState;
 
 /// Longest time for which the API waits.
 const LONGEST: Duration = Duration::from_secs(2);

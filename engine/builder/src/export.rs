@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value};
 use shoal_image::platform::Platform;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::statement::{AttestedFiles, Statement};
 use crate::{BuildError, Job, Services, Tree};

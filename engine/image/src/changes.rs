@@ -29,7 +29,7 @@ const ALLOWED: [&str; 11] = [
 /// Fails with dockerd's messages if an instruction is not allowed or malformed.
 pub(super) fn apply_changes(config: &mut ImageConfig, changes: &[String]) -> Result<(), Failure> {
     // A script may have read the changes from a file with a byte-order mark.
-    let text = shoal_proto::text::decode_unchecked(changes.join("\n").as_bytes());
+    let text = shoal_proto::syntax::text::decode_unchecked(changes.join("\n").as_bytes());
     let instructions = parse::parse_changes(&text, &ALLOWED);
     let instructions = instructions.map_err(|error| Failure::invalid(error.message))?;
     let mut has_command = false;

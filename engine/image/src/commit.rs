@@ -13,7 +13,7 @@ use super::import::new_name;
 use super::inner::{Inner, NewImage};
 use super::layer::{LayerError, LayerPin};
 use shoal_model::{ContainerConfig, ImageConfig};
-use shoal_proto::platform::host_architecture;
+use shoal_proto::syntax::platform::host_architecture;
 
 /// Request to create an image from the changes of a container.
 #[derive(Debug, Clone)]

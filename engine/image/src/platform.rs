@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use shoal_model::ImagePlatform;
-use shoal_proto::platform::{go_architecture, host_architecture};
+use shoal_proto::syntax::platform::{go_architecture, host_architecture};
 
 /// Operating system and processor architecture. An empty field in a request matches every value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

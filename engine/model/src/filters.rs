@@ -10,8 +10,8 @@ use std::fmt;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use shoal_proto::boolean;
 use shoal_proto::error::Failure;
+use shoal_proto::syntax::boolean;
 
 use pattern::Patterns;
 

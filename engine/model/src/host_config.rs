@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::bandwidth::Bandwidth;
+use shoal_proto::network::bandwidth::Bandwidth;
 
 use super::container::{
     DeviceMapping, DeviceRequest, LogConfig, Mount, PortMap, RestartPolicy, ThrottleDevice, Ulimit,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::backup::Hidden;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
+use shoal_proto::object::backup::Hidden;
 
 /// Options of a container that only the cluster's executor can set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

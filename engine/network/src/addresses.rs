@@ -10,7 +10,7 @@ use shoal_engine_sys::netlink::link::Mac;
 use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::subnets::{Subnets, overlap};
+use shoal_proto::network::subnets::{Subnets, overlap};
 
 use shoal_host::options::AddressPool;
 

@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering;
 
 use imbl::OrdMap;
 use shoal_engine_sys::netlink::link::Mac;
-use shoal_proto::encryption::{PeerRecord, TunnelSpec};
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::encryption::{PeerRecord, TunnelSpec};
+use shoal_proto::network::subnets::overlap;
+use shoal_proto::object::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 
 use super::addresses::overlay_subnets;
 use super::core::Core;

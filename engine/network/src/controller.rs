@@ -9,9 +9,9 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use shoal_engine_sys::netns;
 use shoal_proto::assignment::{EndpointOwner, NetworkRecord};
-use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
+use shoal_proto::network::bandwidth::Bandwidth;
 use shoal_proto::spec::{PortScope, Protocol};
 use tokio::task::AbortHandle;
 

@@ -19,8 +19,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::{PathFault, overlay_overhead};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::host_network::{PathFault, overlay_overhead};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::controller::NetworkController;

@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::ip::IpVersion;
-use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::subnets::overlap;
+use shoal_proto::syntax::boolean;
 use shoal_proto::time::Timestamp;
 
 use super::config_only::Config;

@@ -17,8 +17,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use shoal_proto::assignment::cluster_network::{ClusterNetwork, changes};
 use shoal_proto::assignment::{EndpointOwner, EndpointRecord};
-use shoal_proto::cluster_network::{ClusterNetwork, changes};
 use shoal_proto::id::{NodeId, ServiceId};
 
 use crate::dns::zone::{Fact, Zone};

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_engine_sys::netlink::{NetlinkSocket, conntrack};
 use shoal_proto::assignment::EndpointOwner;
-use shoal_proto::cluster_network::changes;
+use shoal_proto::assignment::cluster_network::changes;
 use shoal_proto::id::NetworkId;
 
 use super::core::Core;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use shoal_proto::text::decode_unchecked;
+use shoal_proto::syntax::text::decode_unchecked;
 
 use super::rules::sandbox::NAME_SERVER;
 use super::types::SandboxOptions;

@@ -18,8 +18,8 @@
 //! - A client connects to a name or a published port: `rules.rs`, `mesh.rs` and `companion.rs`.
 //! - A task answers a client whose address it sees: `rules/way_back.rs`.
 //! - A task joins a macvlan network or a bridge of the cluster: `instances.rs` and `sandbox/macvlan.rs`.
-//! - An endpoint reaches all nodes of its network: `proto/src/compact.rs`, `proto/src/cluster_network.rs`, then
-//!   `derived.rs`.
+//! - An endpoint reaches all nodes of its network: `proto/src/assignment/compact.rs`,
+//!   `proto/src/assignment/cluster_network.rs`, then `derived.rs`.
 //! - A packet crosses an encrypted network: `tunnel.rs`.
 //! - A container has a bandwidth limit: `shaper.rs`.
 //!

@@ -14,8 +14,8 @@ use shoal_engine_sys::netlink::link::stacked::{self, MacvlanMode};
 use shoal_engine_sys::netlink::{NetlinkError, link};
 use shoal_model::network::NetworkCreate;
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::ETHERNET_MTU;
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::subnets::overlap;
+use shoal_proto::object::host_network::ETHERNET_MTU;
 
 use self::parents::{Action, Parent, closed_name, plan};
 use super::core::Core;

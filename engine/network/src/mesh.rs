@@ -30,7 +30,7 @@ use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::subnets::overlap;
 
 use super::addresses::{mac_of, routed_networks};
 use super::error::{NetworkError, Result};

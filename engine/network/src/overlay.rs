@@ -24,8 +24,8 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_proto::host_network::ETHERNET_MTU;
 use shoal_proto::id::NetworkId;
+use shoal_proto::object::host_network::ETHERNET_MTU;
 
 use device::Overlay;
 use members::MemberRules;

@@ -27,8 +27,8 @@ use std::path::PathBuf;
 use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_engine_sys::netns::{self, Namespace};
-use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::Failure;
+use shoal_proto::network::bandwidth::Bandwidth;
 
 use self::device::Shaper;
 use self::plan::{Step, Wanted, outer_name, plan};

@@ -10,10 +10,10 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
-use shoal_proto::bandwidth::Bandwidth;
-pub use shoal_proto::cluster_network::ClusterNetwork;
-use shoal_proto::cluster_network::Published;
+pub use shoal_proto::assignment::cluster_network::ClusterNetwork;
+use shoal_proto::assignment::cluster_network::Published;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
+use shoal_proto::network::bandwidth::Bandwidth;
 use shoal_proto::spec::Protocol;
 
 use shoal_host::options::LocalNetworkOptions;

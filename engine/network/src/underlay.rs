@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, conntrack, link};
-use shoal_proto::host_network::ETHERNET_MTU;
+use shoal_proto::object::host_network::ETHERNET_MTU;
 
 use super::addresses::{routed_networks, v4_net};
 use super::core::Core;

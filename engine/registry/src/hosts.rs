@@ -124,7 +124,7 @@ pub(crate) fn find(folders: &[PathBuf], domain: &str) -> Result<Hosts, Failure> 
     for folder in folders {
         let folder = folder.join(domain);
         let path = folder.join("hosts.toml");
-        let hosts = match shoal_proto::text::read(&path) {
+        let hosts = match shoal_proto::syntax::text::read(&path) {
             Ok(text) => read(&folder, &text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => Err(format!("cannot read the file: {error}")),

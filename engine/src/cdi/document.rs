@@ -151,7 +151,7 @@ impl Document {
             "yaml" | "yml" => false,
             _ => return None,
         };
-        let read = shoal_proto::text::read(path).map_err(|error| error.to_string());
+        let read = shoal_proto::syntax::text::read(path).map_err(|error| error.to_string());
         Some(read.and_then(|text| match json {
             true => serde_json::from_str(&text).map_err(|error| error.to_string()),
             false => serde_saphyr::from_str(&text).map_err(|error| error.to_string()),

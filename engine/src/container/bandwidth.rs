@@ -1,8 +1,8 @@
 //! The bandwidth limit of a container. The network controller enforces it.
 
 use shoal_model::HostConfig;
-use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::Failure;
+use shoal_proto::network::bandwidth::Bandwidth;
 
 use super::instance::Container;
 use crate::engine::Inner;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::mount::{MountFlags, UnmountFlags};
 use shoal_engine_sys::fs::create_private_dir;
 use shoal_proto::error::{ErrorKind, Failure, chain};
-use shoal_proto::text::decode_unchecked;
+use shoal_proto::syntax::text::decode_unchecked;
 
 use self::edits::Edited;
 use super::instance::Container;

@@ -10,7 +10,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 use shoal_model::go_regex;
 use shoal_proto::error::{ErrorKind, Failure, chain};
-use shoal_proto::go_template::Template;
+use shoal_proto::syntax::go_template::Template;
 
 use super::record::Record;
 use super::validate::logging::{Address, Driver, LogOptions};

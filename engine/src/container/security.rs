@@ -9,9 +9,9 @@ use std::sync::Arc;
 use shoal_host::options::{ContainerDefaults, SeccompDefault};
 use shoal_model::HostConfig;
 use shoal_model::go_json;
-use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::SecurityOption;
+use shoal_proto::syntax::boolean;
 use shoal_runtime::spec::SeccompChoice;
 
 /// This file exists while SELinux is enabled, also in permissive mode.

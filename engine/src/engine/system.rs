@@ -11,7 +11,7 @@ use crate::container::validate::Support;
 use crate::stats::{Cgroups, host_memory};
 use shoal_host::options::{EngineOptions, SeccompDefault, host_name};
 use shoal_model::{AddressPoolInfo, EngineInfo, EngineVersion, RuntimeInfo};
-use shoal_proto::platform::host_architecture;
+use shoal_proto::syntax::platform::host_architecture;
 
 /// The engine's part of `docker info`. Blocks.
 pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
@@ -35,7 +35,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
     // the limits that a container can really have.
     let support = Support::of(&cgroups);
     let release = std::fs::read("/etc/os-release").unwrap_or_default();
-    let release = os_release(&shoal_proto::text::decode_unchecked(&release));
+    let release = os_release(&shoal_proto::syntax::text::decode_unchecked(&release));
     let release = |key: &str| release.get(key).cloned().unwrap_or_default();
     let mut info = EngineInfo {
         id: inner.id.clone(),

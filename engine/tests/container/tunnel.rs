@@ -13,8 +13,10 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_network::{
     ClusterNetworkState, NetworkController, NetworkOptions, SandboxOptions, SandboxUser,
 };
-use shoal_proto::encryption::{DEFAULT_PORT, PeerRecord, PublicKey, TunnelEnd, TunnelSpec};
 use shoal_proto::id::NodeId;
+use shoal_proto::network::encryption::{
+    DEFAULT_PORT, PeerRecord, PublicKey, TunnelEnd, TunnelSpec,
+};
 use tokio::time::Instant;
 
 use super::cluster::{addr, attachment, network, state};

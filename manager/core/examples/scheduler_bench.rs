@@ -16,13 +16,12 @@ use shoal_manager_core::store::change::{Change, NewTask};
 use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::{ClusterId, NetworkId, NodeId, SequentialIds, ServiceId, TaskId};
 use shoal_proto::object::{
-    Cluster, Network, Node, NodeDescription, NodeState, NodeStatus, Service, TaskStatus,
+    Cluster, Network, Node, NodeDescription, NodeState, NodeStatus, Service, TaskState, TaskStatus,
 };
 use shoal_proto::spec::{
     ContainerSpec, IpamConfig, NetworkAttachmentSpec, NetworkSpec, NodeSpec, Platform,
     ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 const NOW: Timestamp = Timestamp::from_seconds(1_000_000);

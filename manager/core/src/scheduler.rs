@@ -39,10 +39,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Service, Task, TaskStatus};
-use shoal_proto::rollout::MoveReason;
+use shoal_proto::object::rollout::MoveReason;
+use shoal_proto::object::{Service, Task, TaskState, TaskStatus};
 use shoal_proto::spec::{UpdateOrder, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;

@@ -21,9 +21,8 @@ pub(crate) mod wait;
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 use shoal_proto::spec::PortConfig;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use self::direction::makes_first_tasks;

@@ -7,23 +7,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::ailment::Ailments;
 use shoal_proto::control::{AttachmentSpec, ControlRequest, ControlResponse, Report};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{
     AttachmentId, ClusterId, IdSource, NetworkId, NodeId, SequentialIds, ServiceId, TaskId,
 };
 use shoal_proto::level::LEVEL;
+use shoal_proto::object::ailment::Ailments;
+use shoal_proto::object::problem::Problem;
 use shoal_proto::object::{
     Attachment, Cluster, ContainerStatus, ManagerMember, Node, NodeDescription, NodeState,
-    NodeStatus, Service, Task, TaskStatus,
+    NodeStatus, Service, Task, TaskState, TaskStatus,
 };
-use shoal_proto::problem::Problem;
 use shoal_proto::spec::{
     AddressPools, Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, NodeRole,
     NodeSpec, Platform, PortConfig, ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 pub(crate) use self::volumes::{Disks, Link};

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use shoal_kit::byte_stream;
+use shoal_proto::assignment::parts;
+use shoal_proto::codec;
 use shoal_proto::control::{AttachmentRequest, ControlRequest, ControlResponse};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -19,7 +21,6 @@ use shoal_proto::wire::{
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
     ReportVolumesResponse, ServiceIds, StreamChunk, WatchImagesRequest,
 };
-use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};

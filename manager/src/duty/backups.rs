@@ -10,9 +10,9 @@ mod tags;
 
 use shoal_manager_core::data::backups::{Subject, turns};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::BackupRequest;
 use shoal_proto::time::Timestamp;
 
 pub use self::check::{check, compare, repair};

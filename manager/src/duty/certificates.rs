@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use shoal_manager_core::network::certificates::{self, Job, record};
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{Certificate, CertificateRequest, Issued, RouteKeys};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::object::certificate::{Certificate, CertificateRequest, Issued, RouteKeys};
 use shoal_proto::time::Timestamp;
 use tokio::sync::Semaphore;
 

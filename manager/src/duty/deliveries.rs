@@ -7,7 +7,7 @@ use shoal_manager_core::report::problems::receivers;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::receiver::{Receiver, ReceiverRequest};
+use shoal_proto::object::problem::receiver::{Receiver, ReceiverRequest};
 use shoal_proto::time::Timestamp;
 
 use super::{Duty, PERIOD, Work, write};

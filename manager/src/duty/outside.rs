@@ -6,13 +6,13 @@ use futures::stream::BoxStream;
 use shoal_manager_core::network::certificates::Statuses;
 use shoal_manager_core::services::decisions::{Answers, Questions};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::order::{Event, Order};
-use shoal_proto::certificate::{self, Account, Issued, Window};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::network::route::KeyPair;
 use shoal_proto::object::Task;
-use shoal_proto::receiver::{Message, Receiver, Refusal};
-use shoal_proto::route::KeyPair;
+use shoal_proto::object::backup::order::{Event, Order};
+use shoal_proto::object::certificate::{self, Account, Issued, Window};
+use shoal_proto::object::problem::receiver::{Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
 pub use tonic::async_trait;
 

@@ -7,7 +7,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::problem::ProblemRequest;
+use shoal_proto::object::problem::ProblemRequest;
 use shoal_proto::time::Timestamp;
 
 use super::{Duty, Work, once, write};

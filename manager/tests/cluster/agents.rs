@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
-use shoal_proto::object::NodeState;
+use shoal_proto::object::{NodeState, TaskState};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::{Goodbye, ResendAssignments};
 

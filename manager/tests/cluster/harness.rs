@@ -17,16 +17,15 @@ use shoal_kit::transport::Transport;
 use shoal_manager::ca::{CaConfig, Founding, Signer};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_manager_core::store::Store;
+use shoal_proto::assignment::parts::Parts;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::level::LEVEL;
-use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskStatus};
-use shoal_proto::parts::Parts;
+use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskState, TaskStatus};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, SecretSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::manager_message::Message as FromManager;
@@ -549,7 +548,7 @@ async fn listen(
     notify: watch::Sender<u64>,
 ) {
     let mut parts = Parts::default();
-    let mut reader = shoal_proto::compact::Reader::default();
+    let mut reader = shoal_proto::assignment::compact::Reader::default();
     let mut number = 0;
     let mut running: HashMap<TaskId, TaskState> = HashMap::new();
     loop {

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::identity::NodeIdentity;
-use shoal_proto::object::NodeState;
+use shoal_proto::object::{NodeState, TaskState};
 use shoal_proto::spec::{ClusterSpec, NodeRole};
-use shoal_proto::task_state::TaskState;
 use tokio::time::Instant;
 
 use crate::agents::{create, service};

@@ -2,7 +2,7 @@
 
 use super::routes::list;
 use super::row::{Allowed, Extension, Flag, Group};
-use crate::route::{parse_host, parse_subnet};
+use crate::network::route::{parse_host, parse_subnet};
 use crate::spec::ClusterSpec;
 
 pub const DASHBOARD: &str = "shoal.dashboard";

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{BOOT_ALONE, access, images, routes};
-use crate::bandwidth::Rate;
-use crate::boolean;
-use crate::encryption::DEFAULT_PORT;
-use crate::rollout::Drain;
+use crate::network::bandwidth::Rate;
+use crate::network::encryption::DEFAULT_PORT;
+use crate::object::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, VolumeAffinity};
+use crate::syntax::boolean;
 
 pub const DEFAULT_VOLUME_AFFINITY: &str = "shoal.default-volume-affinity";
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";

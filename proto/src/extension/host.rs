@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::row::{Allowed, Extension, Flag, Group};
-use crate::bandwidth::Bandwidth;
+use crate::network::bandwidth::Bandwidth;
 use crate::spec::{
     ClusterSpec, Device, Gpus, HostOptions, SeccompMode, SecurityOption, ServicePrivileges,
     ServiceSpec,
 };
-use crate::{boolean, csv, size};
+use crate::syntax::{boolean, csv, size};
 
 pub const SERVICE_PRIVILEGES: &str = "shoal.service-privileges";
 

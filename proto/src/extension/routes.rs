@@ -1,10 +1,10 @@
 //! Settings of routes, of their certificates, and of the decisions that follow from requests.
 
 use super::row::{Allowed, Extension, Flag, Group};
-use crate::autoscale::{Bounds, Target};
-use crate::boolean;
-use crate::route::{parse_host, parse_routes};
+use crate::network::route::{parse_host, parse_routes};
+use crate::spec::autoscale::{Bounds, Target};
 use crate::spec::{ClusterSpec, ServiceSpec};
+use crate::syntax::boolean;
 
 pub const ACME_AGREE: &str = "shoal.acme-agree";
 pub const ACME_DIRECTORY: &str = "shoal.acme-directory";
@@ -131,7 +131,7 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
-                list(text, "none", crate::route::parse_subnet)
+                list(text, "none", crate::network::route::parse_subnet)
                     .map(|all| spec.routing.trusted_proxies = all)
             },
             reset: |spec| spec.routing.trusted_proxies.clear(),
@@ -146,7 +146,7 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
             is_secret: false,
             deployer: Allowed::Nothing,
             set: |spec, text| {
-                list(text, "none", crate::route::parse_subnet)
+                list(text, "none", crate::network::route::parse_subnet)
                     .map(|all| spec.routing.proxy_protocol = all)
             },
             reset: |spec| spec.routing.proxy_protocol.clear(),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::duration;
 use crate::error::Failure;
 use crate::extension::Below;
 use crate::spec::Labels;
+use crate::syntax::duration;
 
 /// The text that stands for a value that its reader may not see.
 pub const HIDDEN: &str = "<hidden>";

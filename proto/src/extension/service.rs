@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{backups, host, ports, routes};
-use crate::boolean;
 use crate::spec::{Labels, Missed, Overlap, ServiceSpec};
+use crate::syntax::boolean;
 
 /// The cluster has a setting with this label, too.
 pub const BOOT_ALONE: &str = "shoal.boot-alone";
@@ -40,7 +40,7 @@ impl Extended for ServiceSpec {
     }
 
     fn cause_of_refusal(label: &str, text: &str) -> Option<String> {
-        (label == routes::ROUTE).then(|| crate::route::parse_routes(text).err())?
+        (label == routes::ROUTE).then(|| crate::network::route::parse_routes(text).err())?
     }
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::Target;
+use super::certificate::RouteKeys;
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
-use crate::backup::Target;
-use crate::certificate::RouteKeys;
 use crate::id::{ClusterId, NodeId};
 use crate::spec::{AddressPools, ClusterSpec, Retention};
 use crate::time::Timestamp;
@@ -59,7 +59,7 @@ pub struct Cluster {
     pub retention_floors: BTreeMap<String, Retention>,
     /// The guards that admins have given to routes, by host and path. They outlast a deployer's removal of the service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub route_guards: BTreeMap<String, BTreeMap<String, crate::route::Guard>>,
+    pub route_guards: BTreeMap<String, BTreeMap<String, crate::network::route::Guard>>,
     #[serde(skip_serializing_if = "RouteKeys::is_empty")]
     pub route_keys: RouteKeys,
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::id::{AttachmentId, NetworkId, NodeId, TaskId};
+use crate::network::subnets::{Subnet, Subnets};
 use crate::spec::NetworkSpec;
-use crate::subnets::{Subnet, Subnets};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]

@@ -1,5 +1,8 @@
 //! Nodes, with their status and their description.
 
+pub mod ailment;
+pub mod host_network;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,13 +10,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
+use self::ailment::Ailments;
+use self::host_network::HostNetwork;
+use super::rollout::{Drain, Steady};
 use super::{Meta, is_zero};
-use crate::ailment::Ailments;
-use crate::encryption::{PublicKey, TunnelEnd};
-use crate::host_network::HostNetwork;
 use crate::id::NodeId;
 use crate::level::Feature;
-use crate::rollout::{Drain, Steady};
+use crate::network::encryption::{PublicKey, TunnelEnd};
 use crate::spec::{NamedResources, NodeRole, NodeSpec, Platform, ResourceAmount};
 use crate::time::Timestamp;
 

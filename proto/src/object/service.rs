@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 use super::Meta;
-use crate::autoscale::Step;
+use super::job::JobStatus;
+use super::rollout::{Comparison, FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
 use crate::id::{NetworkId, ServiceId};
-use crate::job::JobStatus;
-use crate::requests::SiteFailure;
-use crate::rollout::{Comparison, FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
+use crate::network::requests::SiteFailure;
+use crate::spec::autoscale::Step;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 

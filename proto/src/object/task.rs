@@ -1,5 +1,10 @@
 //! Tasks and their slots.
 
+pub mod alone;
+pub mod cause;
+mod state;
+pub mod template;
+
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +12,17 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use self::alone::Restraint;
+use self::cause::Cause;
 use super::Meta;
-use crate::alone::Restraint;
-use crate::cause::Cause;
+use super::rollout::Move;
 use crate::codec::is_default;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::rollout::Move;
 use crate::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
-use crate::task_state::TaskState;
 use crate::time::Timestamp;
 use crate::volume::MountSet;
+
+pub use state::*;
 
 /// The connection of a task to one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
-use crate::dashboard::Session;
+use crate::spec::dashboard::Session;
 use crate::time::Timestamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct UserSpec {
     pub role: UserRole,
     /// Names of a deployer's stacks; empty for the other roles.
     pub stacks: BTreeSet<String>,
-    /// Patterns of the hosts that a deployer may route, see [`is_within`](crate::route::is_within).
+    /// Patterns of the hosts that a deployer may route, see [`is_within`](crate::network::route::is_within).
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub hosts: BTreeSet<String>,
 }

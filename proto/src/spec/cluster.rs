@@ -7,11 +7,11 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use strum::EnumString;
 
+use super::dashboard::AccessSpec;
 use super::service::LogDriver;
 use super::{ImagePolicy, Labels};
-use crate::dashboard::AccessSpec;
-use crate::encryption::EncryptionSpec;
-use crate::route::RoutingSpec;
+use crate::network::encryption::EncryptionSpec;
+use crate::network::route::RoutingSpec;
 
 /// Settings of the whole cluster (`docker swarm init` and `docker swarm update`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

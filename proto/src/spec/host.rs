@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
 use super::SeccompMode;
-use crate::bandwidth::Bandwidth;
+use crate::network::bandwidth::Bandwidth;
 
 /// Names of generic resources by kind, such as those of a node's graphics cards.
 pub type NamedResources = BTreeMap<String, BTreeSet<String>>;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use strum::EnumString;
 
-use crate::vulnerability::{Exception, Severity};
+use super::vulnerability::{Exception, Severity};
 
 /// The consequence for an image that breaks a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, EnumString)]

@@ -46,7 +46,7 @@ pub struct NetworkSpec {
 
 impl NetworkSpec {
     pub fn has_encryption_option(&self) -> bool {
-        let value = self.driver_options.get(crate::encryption::OPTION);
+        let value = self.driver_options.get(crate::network::encryption::OPTION);
         value.is_some_and(|value| value != "false")
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
+use super::autoscale::Autoscale;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
 use super::{BackupSpec, ContainerSpec, DigestSource, Labels, Schedule};
-use crate::autoscale::Autoscale;
-use crate::platform::go_architecture;
-use crate::route::Route;
+use crate::network::route::Route;
+use crate::syntax::platform::go_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]

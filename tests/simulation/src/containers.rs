@@ -21,8 +21,8 @@ use shoal_agent::executor::{
 };
 use shoal_agent::volumes::VolumeDisk;
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::TaskId;
+use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
 use tokio::sync::watch;

@@ -15,12 +15,12 @@ use shoal_manager::duty::{Authority, Events, Outside, async_trait};
 use shoal_manager_core::network::certificates::{self, Statuses};
 use shoal_manager_core::services::decisions::{Answers, ProcessorTime, Questions};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::order::Order;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::network::requests::{NodeCounts, ServiceCounts};
 use shoal_proto::object::Task;
-use shoal_proto::receiver::{Message, Receiver, Refusal};
-use shoal_proto::requests::{NodeCounts, ServiceCounts};
+use shoal_proto::object::backup::order::Order;
+use shoal_proto::object::problem::receiver::{Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
 use tokio::time::sleep;
 

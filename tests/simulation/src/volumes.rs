@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use shoal_proto::backup::order::Item;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Task;
+use shoal_proto::object::backup::order::Item;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Mark, Storage};
 use tokio::sync::Notify;

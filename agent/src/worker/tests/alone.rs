@@ -1,6 +1,6 @@
 //! Tasks that end while the node has no session.
 
-use shoal_proto::alone::Restraint;
+use shoal_proto::object::alone::Restraint;
 use shoal_proto::spec::{Mount, RestartCondition, RestartPolicy};
 use tokio::time::sleep;
 

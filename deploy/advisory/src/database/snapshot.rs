@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shoal_api_types::AdvisorySet;
 use shoal_proto::codec;
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_proto::time::Timestamp;
-use shoal_proto::vulnerability::Severity;
 
 use super::{AFFECTED, COVERAGE, DIGEST, HEADS, KEYS, RATINGS, TOTALS};
 use super::{Digest, Encoded, Key, affected_by, get, package_prefix};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::Vulnerability;
-use shoal_proto::vulnerability::Severity;
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_sbom::Installed;
 
 use crate::advisory::{Affected, Head, cve_in};

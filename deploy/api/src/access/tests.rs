@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use http::Method;
 use shoal_manager_core::store::change::Change;
-use shoal_proto::dashboard::Session;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::Task;
+use shoal_proto::spec::dashboard::Session;
 use shoal_proto::spec::{Mount, TaskSpec};
 
 use super::testing::{BLOG, SHOP, apply, callers, store, with};

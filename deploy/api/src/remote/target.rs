@@ -6,8 +6,7 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_operations::tasks::{is_live, shown};
 use shoal_proto::error::Failure;
-use shoal_proto::object::{Service, Slot, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 
 use crate::context::Context;
 use crate::error::ApiError;

@@ -13,9 +13,9 @@ use shoal_manager_core::data::backups::Subject;
 use shoal_manager_core::report::trouble::backups::acceptable;
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_operations::backups::{self, Backups, Reporter, Selection};
-use shoal_proto::backup::{BackupRequest, Chore};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::{BackupRequest, Chore};
 use shoal_proto::spec::{Cover, RegistryAuth};
 use shoal_proto::time::Timestamp;
 

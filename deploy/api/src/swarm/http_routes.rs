@@ -7,12 +7,11 @@ use shoal_manager_core::network::certificates::{Status, Statuses};
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
-use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::dashboard;
+use shoal_proto::network::route::{Route, parse_host};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Route, parse_host};
-use shoal_proto::spec::NodeRole;
+use shoal_proto::object::certificate::CertificateRequest;
+use shoal_proto::spec::{NodeRole, dashboard};
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
@@ -149,7 +148,7 @@ pub(crate) async fn retry(context: Arc<Context>, request: Request) -> Answer {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::change::Change;
-    use shoal_proto::route::parse_routes;
+    use shoal_proto::network::route::parse_routes;
 
     use super::*;
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use shoal_manager_core::report::trouble::jobs;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
-use shoal_proto::job::RunState;
-use shoal_proto::object::{Service, Task, UpdateState};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::{Service, Task, TaskState, UpdateState};
 
 use super::access::{Cluster, unexpected};
 use super::{convert, find, model};

@@ -17,9 +17,8 @@ use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::object::Network;
+use shoal_proto::object::{Network, TaskState};
 use shoal_proto::spec::NetworkSpec;
-use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
 use super::{convert, find};
@@ -85,7 +84,7 @@ fn describe(store: &Store, network: &Network) -> NetworkInspect {
 
 /// Adds the option `encrypted` if a network has not asked for its encryption, which the cluster has then chosen.
 fn show_encryption(options: &mut BTreeMap<String, String>, is_encrypted: bool) {
-    let name = shoal_proto::encryption::OPTION;
+    let name = shoal_proto::network::encryption::OPTION;
     if is_encrypted && options.get(name).is_none_or(|value| value == "false") {
         options.insert(name.to_owned(), "true".to_owned());
     }

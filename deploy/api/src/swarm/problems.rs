@@ -7,12 +7,12 @@ use shoal_manager_core::report::problems::receivers;
 use shoal_manager_core::report::trouble::hosts;
 use shoal_manager_core::store::Store;
 use shoal_operations::problems::{self, delivery};
-use shoal_proto::backup::Hidden;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ProblemId;
-use shoal_proto::problem::{Kind, Problem, ProblemRequest};
-use shoal_proto::receiver::{Receiver, ReceiverRequest};
+use shoal_proto::object::backup::Hidden;
+use shoal_proto::object::problem::receiver::{Receiver, ReceiverRequest};
+use shoal_proto::object::problem::{Kind, Problem, ProblemRequest};
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;

@@ -9,10 +9,10 @@ use shoal_operations::rights::ownership::stack_of;
 use shoal_operations::volumes::drain::is_stuck;
 use shoal_operations::volumes::{Measurements, Sizes};
 use shoal_proto::control::ControlRequest;
-use shoal_proto::duration;
+use shoal_proto::object::rollout::{Revision, Steering};
 use shoal_proto::object::{Slot, Task};
-use shoal_proto::rollout::{Revision, Steering};
 use shoal_proto::spec::{Availability, ServiceSpec};
+use shoal_proto::syntax::duration;
 
 use super::access::Cluster;
 use super::{convert, find, model};

@@ -14,9 +14,8 @@ use shoal_operations::admission::Digests;
 use shoal_operations::rights::inherits_login;
 use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::object::{Service, UpdateState, UpdateStatus};
+use shoal_proto::object::{Service, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
 use super::convert::Resolve;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use shoal_manager::ca::digest;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::dashboard::{Session, SessionChange};
+use shoal_proto::spec::dashboard::{Session, SessionChange};
 
 use super::access::Cluster;
 use super::cluster::no_cluster;

@@ -14,7 +14,7 @@ use shoal_manager_core::control::stack::{not_found, preview};
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{Cluster, unexpected};

@@ -9,9 +9,9 @@ use shoal_manager_core::report::health::{Health, ManagerFault, NodeHealth, Servi
 use shoal_manager_core::store::Store;
 use shoal_operations::certificates;
 use shoal_proto::error::Failure;
-use shoal_proto::job::RunState;
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Node, Service, UpdateStatus};
-use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
@@ -122,8 +122,7 @@ mod tests {
 
     use shoal_manager_core::store::change::Change;
     use shoal_proto::id::TaskId;
-    use shoal_proto::object::Task;
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::{Task, TaskState};
 
     use super::super::test_store::{self, NODE, SERVICE};
     use super::*;

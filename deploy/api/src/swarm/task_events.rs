@@ -133,7 +133,7 @@ fn attributes(store: &Store, task: &Task) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::change::Object;
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::TaskState;
 
     use super::*;
 

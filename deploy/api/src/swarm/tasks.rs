@@ -8,9 +8,8 @@ use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{NodeState, Task, TaskStatus};
+use shoal_proto::object::{NodeState, Task, TaskState, TaskStatus};
 use shoal_proto::spec::Availability;
-use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
 use super::{convert, find, jobs, model};

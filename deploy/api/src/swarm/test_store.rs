@@ -8,12 +8,11 @@ use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{
     Network, NetworkAllocation, NetworkAttachment, Node, NodeDescription, Secret, Service, Task,
-    TaskStatus, VirtualIp,
+    TaskState, TaskStatus, VirtualIp,
 };
 use shoal_proto::spec::{
     NetworkAttachmentSpec, NetworkSpec, SecretSpec, ServiceMode, ServiceSpec, TaskSpec,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 pub(crate) const NODE: NodeId = NodeId::from_bits(1);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use http::StatusCode;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
+use shoal_proto::network::route::parse_host;
 use shoal_proto::object::{User, UserRole, UserSpec};
-use shoal_proto::route::parse_host;
 use tokio::time::timeout;
 
 use super::access::Cluster;

@@ -11,11 +11,11 @@ use http::StatusCode;
 use shoal_manager_core::data::mover::group_of;
 use shoal_operations::backups::{Wish, promotion};
 use shoal_operations::volumes::{Measurements, Sizes, drain};
-use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Volume;
+use shoal_proto::object::backup::BackupRequest;
 
 use super::access::Cluster;
 use super::{backups, find};

@@ -1,8 +1,8 @@
 //! Types of backups. Docker has none.
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::backup::Hidden;
-pub use shoal_proto::backup::order::BackupEvent;
+use shoal_proto::object::backup::Hidden;
+pub use shoal_proto::object::backup::order::BackupEvent;
 
 /// The answer to `/swarm/restore?check=1`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]

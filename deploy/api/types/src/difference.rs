@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use shoal_proto::duration;
+use shoal_proto::syntax::duration;
 
 use super::ServiceSpec;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::vulnerability::Severity;
+use shoal_proto::spec::vulnerability::Severity;
 
 use crate::{AdvisorySet, ScanReport, Vulnerability};
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::Failure;
+use shoal_proto::spec::vulnerability::{Exception, Severity};
 use shoal_proto::time::Timestamp;
-use shoal_proto::vulnerability::{Exception, Severity};
 use strum::IntoStaticStr;
 
 /// The result of matching the software of one image with the advisories.

@@ -1,8 +1,8 @@
 //! Types of services.
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::job::RunState;
-use shoal_proto::rollout::Hold;
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::rollout::Hold;
 
 use super::{ContainerSpec, Labels, ObjectMeta, TaskSpec, Version, is_default};
 

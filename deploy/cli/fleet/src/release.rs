@@ -64,7 +64,7 @@ impl Release {
         let folder = download_folder()?;
         let path = folder.path().join(DIGESTS);
         download(address, DIGESTS, &path).await?;
-        let text = shoal_proto::text::decode_unchecked(&std::fs::read(&path)?);
+        let text = shoal_proto::syntax::text::decode_unchecked(&std::fs::read(&path)?);
         let listing =
             Listing::parse(&text).with_context(|| format!("cannot read {DIGESTS} of {address}"))?;
         Ok(Self(Place::Address(address.to_owned(), folder, listing)))
@@ -72,7 +72,7 @@ impl Release {
 
     fn in_folder(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(DIGESTS);
-        let text = shoal_proto::text::read(&path).with_context(|| {
+        let text = shoal_proto::syntax::text::read(&path).with_context(|| {
             format!("{} is no release, which is a folder that deploy/package writes: cannot read {DIGESTS}", folder.display())
         })?;
         let listing =

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use shoal_proto::go_template::{LABELS, Template};
+use shoal_proto::syntax::go_template::{LABELS, Template};
 
 use super::human::{given_name, printable, printable_json};
 use super::user_template::UserTemplate;

@@ -1,7 +1,7 @@
 //! The Go template of a `--format` that is no table.
 
 use serde_json::Value;
-use shoal_proto::go_template::Template;
+use shoal_proto::syntax::go_template::Template;
 
 use crate::human::{printable_json, printable_lines};
 use crate::terminal;

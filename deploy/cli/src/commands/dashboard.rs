@@ -7,7 +7,7 @@ use shoal_client::context::Context;
 use shoal_client::contexts;
 use shoal_client::{ApiError, Client, Request, is_not_found};
 use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error, Response};
-use shoal_proto::dashboard::SECRET_HEADER;
+use shoal_proto::spec::dashboard::SECRET_HEADER;
 use shoal_render::{output, terminal};
 
 use crate::commands::{node, service};

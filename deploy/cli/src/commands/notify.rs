@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use shoal_api_types::{ListedReceiver, NewReceiver};
 use shoal_client::context::Context;
 use shoal_client::escape;
-use shoal_proto::receiver::Form;
+use shoal_proto::object::problem::receiver::Form;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::{human, output};
 
@@ -136,7 +136,7 @@ fn read_url() -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let mut input = std::io::stdin().take(LONGEST_INPUT_BYTES);
     input.read_to_end(&mut bytes)?;
-    Ok(shoal_proto::text::decode(&bytes)?.trim().to_owned())
+    Ok(shoal_proto::syntax::text::decode(&bytes)?.trim().to_owned())
 }
 
 fn receiver_row(receiver: ListedReceiver, now: Timestamp) -> Row {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use shoal_api_types::ListedProblem;
 use shoal_client::context::Context;
-use shoal_proto::duration;
+use shoal_proto::syntax::duration;
 use shoal_render::human::{self, printable};
 use shoal_render::{exit, output};
 

@@ -33,7 +33,7 @@ use shoal_api_types::{
 use shoal_client::context::Context;
 use shoal_client::credentials::AUTH_HEADER;
 use shoal_client::{Filters, escape};
-use shoal_proto::rollout::Hold;
+use shoal_proto::object::rollout::Hold;
 use shoal_render::exit::Failures;
 use shoal_render::output;
 

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};
 use shoal_client::context::Context;
 use shoal_client::{Filters, escape, is_not_found, unless_missing};
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 const STACKS: &str = "/shoal/v1/stacks";
 

@@ -77,7 +77,7 @@ impl VersionArgs {
             "Version": env!("CARGO_PKG_VERSION"),
             "ApiVersion": api,
             "Os": std::env::consts::OS,
-            "Arch": shoal_proto::platform::host_architecture(),
+            "Arch": shoal_proto::syntax::platform::host_architecture(),
             "Context": context.client.endpoint().to_string(),
         });
         let failure = server

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use shoal_proto::note::Note;
+use shoal_proto::object::rollout::note::Note;
 use tokio::process::Command;
 
 /// Git must not delay a deployment from a huge or remote folder.

@@ -1,7 +1,7 @@
 //! Parses `--mount type=volume,source=data,target=/data,readonly` into the API's `Mount` object.
 
 use shoal_api_types::{BindOptions, Mount, VolumeOptions};
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use super::{csv, pair, size};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 use shoal_proto::extension::repeated;
-use shoal_proto::text::decode;
+use shoal_proto::syntax::text::decode;
 
 /// Splits `key=value`. A key without `=` has an empty value.
 pub(crate) fn split(text: &str) -> (String, String) {

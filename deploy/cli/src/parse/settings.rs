@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use clap::builder::{BoolValueParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use shoal_api_types::Labels;
-use shoal_proto::csv;
 use shoal_proto::extension::{Extended, Extension, Flag};
+use shoal_proto::syntax::csv;
 
 use crate::parse::duration;
 

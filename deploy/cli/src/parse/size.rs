@@ -15,7 +15,7 @@ pub(crate) fn bytes(text: &str) -> Result<i64, String> {
         return Err(invalid());
     }
 
-    let bytes = shoal_proto::size::bytes(text).ok_or_else(invalid)?;
+    let bytes = shoal_proto::syntax::size::bytes(text).ok_or_else(invalid)?;
     i64::try_from(bytes).map_err(|_| invalid())
 }
 

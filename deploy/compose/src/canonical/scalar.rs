@@ -1,6 +1,6 @@
 //! Converts single values. A variable always gives a text, so every type accepts one.
 
-use shoal_proto::size;
+use shoal_proto::syntax::size;
 
 use crate::diagnostic::suggestion;
 use crate::node::Value;

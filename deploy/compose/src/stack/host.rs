@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 use shoal_api_types::Labels;
-use shoal_proto::csv;
 use shoal_proto::extension::host;
 use shoal_proto::extension::ports::PUBLISH_ON;
-use shoal_proto::stack::REPEATED_LABEL;
+use shoal_proto::object::stack::REPEATED_LABEL;
+use shoal_proto::syntax::csv;
 
 use super::Converter;
 use crate::diagnostic::Result;
@@ -72,10 +72,9 @@ impl Converter<'_> {
             _ => return Ok(option.to_owned()),
         };
 
-        let content = self
-            .files
-            .read(&path)
-            .and_then(|bytes| shoal_proto::text::decode(&bytes).map_err(std::io::Error::other));
+        let content = self.files.read(&path).and_then(|bytes| {
+            shoal_proto::syntax::text::decode(&bytes).map_err(std::io::Error::other)
+        });
         match content.and_then(|text| Ok(serde_json::from_str::<Value>(&text)?)) {
             Ok(profile) => Ok(format!("seccomp={profile}")),
             Err(error) => {

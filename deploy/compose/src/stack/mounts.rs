@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use shoal_model::{BindOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 use super::{Converter, text};
 use crate::Project;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use shoal_api_types::{
     EndpointSpec, Ipam, IpamPool, NetworkAttachmentConfig, NetworkCreate, PortConfig,
 };
-use shoal_proto::encryption;
+use shoal_proto::network::encryption;
 
 use super::{Converter, text};
 use crate::Project;

@@ -312,7 +312,11 @@ fn impossible_values_are_refused_with_their_position() {
 
 #[test]
 fn a_service_notes_the_keys_that_its_lists_of_labels_repeat() {
-    let noted = |keys| spec(keys).labels.remove(shoal_proto::stack::REPEATED_LABEL);
+    let noted = |keys| {
+        spec(keys)
+            .labels
+            .remove(shoal_proto::object::stack::REPEATED_LABEL)
+    };
     let twice = "labels: [a=1, a=2], deploy: {labels: [b=1, c=1, b=2, b=3]}";
     assert_eq!(noted(twice).as_deref(), Some("a,b"));
     assert_eq!(noted("labels: [a=1], deploy: {labels: [a=2]}"), None);

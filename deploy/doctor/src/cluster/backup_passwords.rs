@@ -1,7 +1,7 @@
 //! The checks of the passwords of backup targets.
 
-use shoal_proto::backup::Target;
-use shoal_proto::text::is_pem_header;
+use shoal_proto::object::backup::Target;
+use shoal_proto::syntax::text::is_pem_header;
 
 use crate::check::{BACKUP_PASSWORD, BACKUP_PASSWORD_CHANGE};
 use crate::finding::{Finding, Object};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::alone::Obstacle;
 use shoal_proto::extension::{BOOT_ALONE, VOLUME_AFFINITY};
+use shoal_proto::object::alone::Obstacle;
 
 use super::stack_file::settings;
 use super::{Cluster, Service};

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use shoal_proto::host_network::{IMAGE_PORT, PathFault};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::host_network::{IMAGE_PORT, PathFault};
 
 use super::{Cluster, Node, Outcome, Overlay};
 use crate::check::{

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use shoal_proto::extension::host::PRIVILEGED;
 use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
+use shoal_proto::object::stack::REPEATED_LABEL;
 use shoal_proto::spec::{LogDriver, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
-use shoal_proto::stack::REPEATED_LABEL;
 
 use super::passwords::name_if_password;
 use super::stack_file::{key, nested, removal, service_key, settings};

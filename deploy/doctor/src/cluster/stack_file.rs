@@ -1,7 +1,7 @@
 //! Pieces of a stack's file that cure findings.
 
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::shell::quote;
 

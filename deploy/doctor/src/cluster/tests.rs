@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use shoal_proto::host_network::PathFault;
+use shoal_proto::object::host_network::PathFault;
 use shoal_proto::spec::{
     HostOptions, LogDriver, Mount, MountKind, Protocol, TaskSpec, VolumeAffinity,
 };
@@ -389,8 +389,10 @@ fn settings_of_containers_move_to_their_service_without_a_secret_value() {
             labels.map(|(key, value)| (key.into(), value.into())).into();
         let spec = &mut cluster.services[0].spec;
         spec.name = "shop_db".into();
-        spec.labels
-            .insert(shoal_proto::stack::NAMESPACE_LABEL.into(), "shop".into());
+        spec.labels.insert(
+            shoal_proto::object::stack::NAMESPACE_LABEL.into(),
+            "shop".into(),
+        );
         spec.labels
             .insert("shoal.rebalance".into(), "manual".into());
     });
@@ -407,7 +409,7 @@ fn settings_of_containers_move_to_their_service_without_a_secret_value() {
 #[test]
 fn a_repeated_label_is_named() {
     let found = after(|cluster| {
-        let note = shoal_proto::stack::REPEATED_LABEL.into();
+        let note = shoal_proto::object::stack::REPEATED_LABEL.into();
         cluster.services[0]
             .spec
             .labels
@@ -458,7 +460,7 @@ fn follow_is_recommended_until_it_applies() {
 
 #[test]
 fn a_pem_header_is_found_as_long_as_it_opens_a_target() {
-    use shoal_proto::backup::{Hidden, Location, Target};
+    use shoal_proto::object::backup::{Hidden, Location, Target};
 
     const HEADER: &str = "-----BEGIN PRIVATE KEY-----";
     let findings = |password: &str, others: &[&str]| {
@@ -515,8 +517,10 @@ fn only_a_service_from_a_file_is_cured_in_the_file() {
             cluster.mount(MountKind::Bind, "/run");
             let spec = &mut cluster.services[0].spec;
             spec.name = name.to_owned();
-            spec.labels
-                .insert(shoal_proto::stack::NAMESPACE_LABEL.into(), "shop".into());
+            spec.labels.insert(
+                shoal_proto::object::stack::NAMESPACE_LABEL.into(),
+                "shop".into(),
+            );
         });
         assert_only(&found, "service-socket", "service update");
         found.remove(0).file_cure

@@ -13,7 +13,7 @@ use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::sent;
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
+use shoal_proto::object::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
 use tokio::sync::{Notify, watch};
 
 use self::keeper::Keeper;

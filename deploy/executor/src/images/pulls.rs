@@ -20,8 +20,8 @@ use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
 use shoal_manager_core::cluster::tags::is_denied;
 use shoal_proto::error::{ErrorKind, Failure, chain};
-use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::id::ClusterId;
+use shoal_proto::object::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
 

@@ -14,7 +14,7 @@ use anyhow::Context;
 use shoal_engine::Engine;
 use shoal_engine::builder::cache::collect;
 use shoal_engine::image::ClusterImage;
-use shoal_proto::image::ImageNames;
+use shoal_proto::object::image::ImageNames;
 use tokio::time::Instant;
 
 pub(super) use self::plan::Deadlines;

@@ -21,7 +21,7 @@ use shoal_engine::network::NetworkController;
 use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::route::{HOP_PORT, HTTP_PORT, HTTPS_PORT};
+use shoal_proto::network::route::{HOP_PORT, HTTP_PORT, HTTPS_PORT};
 use shoal_proxy::{Place, Ports, Proxy, Table, Wanted};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use shoal_engine::Engine;
+use shoal_proto::object::template::Values;
 use shoal_proto::spec::{MountKind, is_on_own_disk, is_shared_file_system};
-use shoal_proto::template::Values;
 use shoal_proto::volume::MountSet;
 
 /// A path that takes longer to resolve is on a file server that does not answer.

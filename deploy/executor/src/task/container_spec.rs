@@ -14,11 +14,11 @@ use shoal_engine::model::{
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::Task;
+use shoal_proto::object::template::{Source, TemplateError, Values};
 use shoal_proto::spec::{
     self, ConfigReference, ConfigSpec, ContainerSpec, FileTarget, MountKind, SeccompMode,
     SecretReference, SecretSpec,
 };
-use shoal_proto::template::{Source, TemplateError, Values};
 
 use super::host_ports;
 use crate::network::NetworkNames;

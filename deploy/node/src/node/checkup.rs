@@ -10,7 +10,7 @@ use std::path::Path;
 use shoal_kit::blocking;
 use shoal_kit::identity::{CertificateSubject, write_private};
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::host_network::IMAGE_PORT;
+use shoal_proto::object::host_network::IMAGE_PORT;
 use shoal_proto::time::Timestamp;
 
 use super::Node;

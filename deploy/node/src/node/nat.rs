@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::host_network::IMAGE_PORT;
 use shoal_proto::wire::CallBack;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;

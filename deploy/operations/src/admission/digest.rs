@@ -13,8 +13,8 @@ use shoal_manager::ManagerHandle;
 use shoal_manager_core::cluster::tags::{Deployed, Question, source_in};
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
-use shoal_proto::image::ImageDescriptor;
 use shoal_proto::object::Service;
+use shoal_proto::object::image::ImageDescriptor;
 use shoal_proto::spec::{DigestSource, Platform, ServiceSpec};
 
 use crate::policy::services::login_of;

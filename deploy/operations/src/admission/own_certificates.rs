@@ -7,7 +7,7 @@ use shoal_manager_core::network::routes::secret_named;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::route::{KeyPair, Private, Route};
+use shoal_proto::network::route::{KeyPair, Private, Route};
 use shoal_proto::spec::{SecretReference, SecretSpec, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
@@ -111,8 +111,8 @@ mod tests {
     use shoal_acme::local;
     use shoal_manager_core::store::change::Change;
     use shoal_proto::id::SecretId;
+    use shoal_proto::network::route::parse_routes;
     use shoal_proto::object::{Secret, Service};
-    use shoal_proto::route::parse_routes;
 
     use super::*;
 

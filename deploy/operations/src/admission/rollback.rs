@@ -12,7 +12,7 @@ use shoal_manager_core::services::revision;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{DigestSource, ServiceSpec};
 use shoal_proto::time::Timestamp;
 

@@ -4,10 +4,10 @@ use shoal_manager::ManagerHandle;
 use shoal_manager::duty::backups::{Reporter, check, perform, repair, target_in};
 use shoal_manager_core::data::backups::{self, Subject};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::Chore;
-use shoal_proto::backup::check::Extent;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::backup::Chore;
+use shoal_proto::object::backup::check::Extent;
 
 use super::Backups;
 use crate::rights::{Caller, check_backup};

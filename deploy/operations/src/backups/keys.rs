@@ -4,9 +4,9 @@ use std::path::Path;
 
 use shoal_backup::{KeyFiles, Order, Outcome, Repository};
 use shoal_manager::duty::backups::{Nodes, Reporter, repository};
-use shoal_proto::backup::{Hidden, Location, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::{Hidden, Location, Target};
 
 /// The keys of one target.
 pub(super) struct Keys<'a> {

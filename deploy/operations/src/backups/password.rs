@@ -18,9 +18,9 @@ use shoal_manager::duty::backups::{
 };
 use shoal_manager_core::data::backups::{Data, Subject, check_confirmed};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::{BackupRequest, Hidden, PasswordStep};
 use shoal_proto::error::Failure;
-use shoal_proto::text::is_pem_header;
+use shoal_proto::object::backup::{BackupRequest, Hidden, PasswordStep};
+use shoal_proto::syntax::text::is_pem_header;
 
 use super::Backups;
 use super::keys::Keys;

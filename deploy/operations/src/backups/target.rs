@@ -10,12 +10,12 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::duty::backups::{Nodes, Reporter, compare, repository, repository_id};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::check::Checks;
-use shoal_proto::backup::{
-    BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Target,
-};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::check::Checks;
+use shoal_proto::object::backup::{
+    BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Target,
+};
 use shoal_proto::spec::{RegistryAuth, Retention, ServiceSpec};
 
 use super::Backups;

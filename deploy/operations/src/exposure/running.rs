@@ -6,9 +6,8 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Node, Task};
-use shoal_proto::task_state::TaskState;
-use shoal_proto::vulnerability::Exception;
+use shoal_proto::object::{Node, Task, TaskState};
+use shoal_proto::spec::vulnerability::Exception;
 
 use crate::tasks::lacks_node;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::{
     Exposure, RunningVulnerability, ScannedImage, ServiceExposure, Vulnerability,
 };
-use shoal_proto::vulnerability::Severity;
+use shoal_proto::spec::vulnerability::Severity;
 use strum::IntoEnumIterator;
 
 use super::is_unchecked;

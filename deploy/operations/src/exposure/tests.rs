@@ -5,10 +5,9 @@ use shoal_api_types::Vulnerability;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Node, NodeState, Service, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Node, NodeState, Service, Task, TaskState};
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_proto::time::Timestamp;
-use shoal_proto::vulnerability::Severity;
 
 use super::summary::{Announced, summarize};
 use super::survey::{Nodes, Survey};

@@ -5,10 +5,10 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager::duty::{Authority, Rebuff, async_trait};
 use shoal_manager_core::network::certificates::account;
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{Account, Issued, Order, Window};
 use shoal_proto::error::Failure;
-use shoal_proto::route::{HTTP_PORT, KeyPair};
-use shoal_proto::text;
+use shoal_proto::network::route::{HTTP_PORT, KeyPair};
+use shoal_proto::object::certificate::{Account, Issued, Order, Window};
+use shoal_proto::syntax::text;
 use shoal_proto::time::Timestamp;
 
 pub(super) struct Issuers;

@@ -7,7 +7,7 @@ use shoal_engine::usage::Usage;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::services::decisions::{Answers, ProcessorTime, Questions};
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::requests::NodeCounts;
+use shoal_proto::network::requests::NodeCounts;
 use shoal_proto::time::Timestamp;
 
 use crate::{remote, requests};

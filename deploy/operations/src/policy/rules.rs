@@ -183,7 +183,7 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use shoal_api_types::{Gap, Vulnerability};
-    use shoal_proto::vulnerability::Severity;
+    use shoal_proto::spec::vulnerability::Severity;
 
     use super::*;
 

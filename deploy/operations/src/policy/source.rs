@@ -14,8 +14,8 @@ use shoal_manager_core::cluster::tags::is_denied;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::platform::go_architecture;
 use shoal_proto::spec::ImagePolicy;
+use shoal_proto::syntax::platform::go_architecture;
 use tokio::sync::OnceCell;
 
 use super::rules::{allows_local, allows_repository, wrong_origin};

@@ -8,8 +8,8 @@ use reqwest::{Response, Url};
 use shoal_engine::Engine;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::note::one_line;
-use shoal_proto::receiver::{Form, Message, Receiver, Refusal};
+use shoal_proto::object::problem::receiver::{Form, Message, Receiver, Refusal};
+use shoal_proto::object::rollout::note::one_line;
 use shoal_proto::time::Timestamp;
 
 use super::request::Letter;

@@ -4,9 +4,9 @@ use http::header::CONTENT_TYPE;
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 use shoal_manager_core::store::Store;
-use shoal_proto::note::shown_author;
-use shoal_proto::problem::Kind;
-use shoal_proto::receiver::{Entry, Form, Message, Receiver};
+use shoal_proto::object::problem::Kind;
+use shoal_proto::object::problem::receiver::{Entry, Form, Message, Receiver};
+use shoal_proto::object::rollout::note::shown_author;
 
 /// Discord takes 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const LONGEST_TEXT_BYTES: usize = 1_800;
@@ -186,10 +186,10 @@ fn plain(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::change::Change;
-    use shoal_proto::note::Note;
+    use shoal_proto::object::problem::Problem;
+    use shoal_proto::object::rollout::Revision;
+    use shoal_proto::object::rollout::note::Note;
     use shoal_proto::object::{Cluster, Service};
-    use shoal_proto::problem::Problem;
-    use shoal_proto::rollout::Revision;
     use shoal_proto::time::Timestamp;
 
     use super::*;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::dashboard::Session;
 use shoal_proto::error::Failure;
-use shoal_proto::note::MANAGERS;
+use shoal_proto::object::rollout::note::MANAGERS;
 use shoal_proto::object::{User, UserRole, UserSpec};
+use shoal_proto::spec::dashboard::Session;
 
 use super::ownership::Refusal;
 

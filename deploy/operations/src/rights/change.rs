@@ -13,13 +13,13 @@ use shoal_manager_core::services::revision;
 use shoal_manager_core::services::stack::with_protection;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
-use shoal_proto::backup::BackupRequest;
-use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ServiceId, VolumeId};
 use shoal_proto::object::UserRole;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::backup::BackupRequest;
+use shoal_proto::object::certificate::CertificateRequest;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec};
 
 use super::confinement::{check_network, check_task};

@@ -8,12 +8,12 @@ use shoal_engine::image::sent;
 use shoal_engine::runtime::capabilities;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::StackRequest;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Task, UserSpec};
 use shoal_proto::spec::{
     ContainerSpec, Labels, LogDriver, Mount, MountKind, NetworkAttachmentSpec, NetworkSpec,
     Privileges, SeccompMode, TaskSpec,
 };
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
 use super::settings;
@@ -301,7 +301,7 @@ pub(super) fn check_network(network: &NetworkSpec) -> Verdict {
     } = network;
     let harmless = [
         "com.docker.network.driver.mtu",
-        shoal_proto::encryption::OPTION,
+        shoal_proto::network::encryption::OPTION,
     ];
     refuse_any(&[
         ("a network driver other than overlay", !is_overlay(network)),

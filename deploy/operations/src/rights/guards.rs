@@ -59,8 +59,8 @@ mod tests {
     use std::sync::Arc;
 
     use shoal_manager_core::store::change::Change;
+    use shoal_proto::network::route::{Guard, parse_routes, parse_users};
     use shoal_proto::object::Cluster;
-    use shoal_proto::route::{Guard, parse_routes, parse_users};
     use shoal_proto::spec::SecretSpec;
 
     use super::*;

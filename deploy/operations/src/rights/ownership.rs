@@ -7,9 +7,9 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Service, UserRole, UserSpec, Volume};
 use shoal_proto::spec::{Labels, ServiceSpec};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 /// Label of a network, secret or config with the stacks that may use it, separated by commas, or `*` for all.
 pub const SHARED_LABEL: &str = "shoal.shared-with";

@@ -1,6 +1,6 @@
 //! The hosts that a deployer may route. A route takes the requests of its host, with their cookies and passwords.
 
-use shoal_proto::route::{Route, is_within};
+use shoal_proto::network::route::{Route, is_within};
 
 use super::ownership::{Deployer, Refusal, Scope, Verdict};
 

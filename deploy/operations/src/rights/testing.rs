@@ -6,11 +6,11 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Change;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{
     Cluster, Config, Network, Secret, Service, Task, Usage, User, UserRole, UserSpec, Volume,
 };
 use shoal_proto::spec::{Labels, ServiceSpec};
-use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
 use super::Caller;

@@ -13,8 +13,8 @@ use shoal_manager_core::cluster::tags::{
 };
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
-use shoal_proto::image::{ImageDescriptor, ImagePlatform};
 use shoal_proto::object::Service;
+use shoal_proto::object::image::{ImageDescriptor, ImagePlatform};
 
 use super::{Answer, tag_name};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shoal_api_types::RequestRates;
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::requests::{BOUNDS_MS, Counts, NodeCounts, ServiceCounts};
+use shoal_proto::network::requests::{BOUNDS_MS, Counts, NodeCounts, ServiceCounts};
 
 /// The growth of one node's counters in a span of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use shoal_api_types::{RequestRates, ServiceRequests};
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{ServiceId, TaskId};
+use shoal_proto::network::requests::{Counts, NodeCounts};
 use shoal_proto::object::Service;
-use shoal_proto::requests::{Counts, NodeCounts};
 use tokio::time::Instant;
 
 use super::history::POINTS;

@@ -9,8 +9,8 @@ use shoal_manager_core::slot::drain::Step;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{State, state};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::rollout::Drain;
 use shoal_proto::object::{MoveCause, MoveFailure, Task, Volume};
-use shoal_proto::rollout::Drain;
 use shoal_proto::spec::VolumeAffinity;
 
 use super::{Measurements, Sizes};

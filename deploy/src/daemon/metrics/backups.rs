@@ -2,7 +2,7 @@
 
 use shoal_manager_core::report::metrics::backup_problems;
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::Chore;
+use shoal_proto::object::backup::Chore;
 
 use super::page::{Labels, Page};
 

@@ -7,11 +7,10 @@ use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::report::metrics::has_job_failed;
 use shoal_manager_core::store::{NodeUsage, Store};
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeDescription, Service, Slot};
-use shoal_proto::rollout::Hold;
+use shoal_proto::object::rollout::Hold;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
+use shoal_proto::object::{Node, NodeDescription, Service, Slot, TaskState};
 use shoal_proto::spec::Availability;
-use shoal_proto::stack::NAMESPACE_LABEL;
-use shoal_proto::task_state::TaskState;
 
 use super::page::{Labels, Metric, Page};
 use super::restarts::Restarts;

@@ -9,8 +9,7 @@ use shoal_engine::model::EngineInfo;
 use shoal_manager::ManagerHandle;
 use shoal_node::Node;
 use shoal_node::control::NodeControl;
-use shoal_proto::object::NodeState;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{NodeState, TaskState};
 use strum::IntoEnumIterator;
 
 use super::page::Page;

@@ -3,7 +3,7 @@
 use shoal_manager::MemberStatus;
 use shoal_manager_core::store::Store;
 use shoal_operations::problems;
-use shoal_proto::problem::Problem;
+use shoal_proto::object::problem::Problem;
 use shoal_proto::time::Timestamp;
 
 use super::page::{Labels, Page};

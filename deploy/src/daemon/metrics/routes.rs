@@ -7,7 +7,7 @@ use shoal_manager_core::network::routes::issuer;
 use shoal_manager_core::store::Store;
 use shoal_operations::certificates;
 use shoal_operations::requests::Counters;
-use shoal_proto::requests::{BOUNDS_MS, Counts, NodeCounts, Outcome};
+use shoal_proto::network::requests::{BOUNDS_MS, Counts, NodeCounts, Outcome};
 use shoal_proto::time::Timestamp;
 use strum::IntoEnumIterator;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use shoal_operations::advisories::{AdvisoryOptions, Ecosystem};
-use shoal_proto::duration;
+use shoal_proto::syntax::duration;
 use strum::IntoEnumIterator;
 
 use super::settings::Reader;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use shoal_proto::{duration, text};
+use shoal_proto::syntax::{duration, text};
 
 use super::settings::Reader;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use nix::libc::O_NONBLOCK;
 use serde_json::{Map, Value};
-use shoal_proto::text::decode_exact;
+use shoal_proto::syntax::text::decode_exact;
 
 use super::command_line::DaemonOptions;
 use super::directive::{Directive, Effect, Kind, of_key};

@@ -250,7 +250,7 @@ fn cgroup_parent(reader: &Reader<'_>) -> anyhow::Result<String> {
 }
 
 fn host_reserve(text: &str) -> anyhow::Result<HostReserve> {
-    Ok(match (text, shoal_proto::size::bytes(text)) {
+    Ok(match (text, shoal_proto::syntax::size::bytes(text)) {
         ("auto", _) => HostReserve::Auto,
         ("off", _) | (_, Some(0)) => HostReserve::Off,
         (_, Some(bytes)) => HostReserve::Bytes(bytes),
@@ -594,7 +594,7 @@ fn containers(reader: &Reader<'_>) -> anyhow::Result<ContainerDefaults> {
             Some("unconfined") => SeccompDefault::Unconfined,
             Some(path) => SeccompDefault::Profile {
                 path: PathBuf::from(path),
-                text: shoal_proto::text::read(path)
+                text: shoal_proto::syntax::text::read(path)
                     .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
             },
         },

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use shoal_engine::options::{LogBudget, TaskLogOptions};
-use shoal_proto::{duration, size};
+use shoal_proto::syntax::{duration, size};
 
 pub(super) fn read(
     budget: Option<&str>,

@@ -124,7 +124,8 @@ fn pool(text: &str) -> Result<Value, String> {
 
 /// Parses a size such as `64m` or `1.5g`. As in go-units, the units are powers of 1024.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
-    let bytes = shoal_proto::size::bytes(text).ok_or_else(|| format!("invalid size: '{text}'"))?;
+    let bytes =
+        shoal_proto::syntax::size::bytes(text).ok_or_else(|| format!("invalid size: '{text}'"))?;
     Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 

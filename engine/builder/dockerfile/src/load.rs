@@ -2,7 +2,7 @@
 
 use futures::future::join;
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::convert::context::{CONTEXT, session};
 use crate::convert::options::CLASSIC;

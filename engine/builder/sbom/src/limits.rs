@@ -60,7 +60,7 @@ impl Budget {
     }
 
     pub(crate) fn read_text(&mut self, source: impl Read) -> io::Result<String> {
-        let text = shoal_proto::text::decode_unchecked(&self.read(source, TEXT_BYTES)?);
+        let text = shoal_proto::syntax::text::decode_unchecked(&self.read(source, TEXT_BYTES)?);
         if text.len() > TEXT_LINES && text.lines().count() > TEXT_LINES {
             return Err(invalid(format!("it has more than {TEXT_LINES} lines")));
         }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
 use shoal_image::{Digest, StepLayers};
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 use shoal_proto::time::Timestamp;
 
 use super::steps::Steps;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_buildkit::gateway;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 use shoal_sbom::{DocumentInfo, Inventory};
 
 use super::bundle;

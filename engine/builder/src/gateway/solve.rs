@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::json;
 use shoal_buildkit::gateway::result::Result as Outcome;
 use shoal_buildkit::{control, gateway, pb};
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use super::{Bridge, RUN_IMAGE, Reference};
 use crate::BuildError;

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use shoal_buildkit::pb;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::platform::host_architecture;
+use shoal_proto::syntax::platform::host_architecture;
 
 use super::{Operation, Reads, Selector, StepContext};
 use crate::error::FailedStep;

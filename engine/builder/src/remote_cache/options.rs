@@ -6,7 +6,7 @@ use serde::Deserialize;
 use shoal_buildkit::control::{CacheOptions, CacheOptionsEntry};
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, LayerForm};
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::BuildError;
 use crate::export::compression;

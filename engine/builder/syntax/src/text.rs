@@ -7,7 +7,7 @@ use crate::Error;
 /// # Errors
 /// Fails if the file is no text.
 pub fn decode(file_name: &str, bytes: &[u8]) -> Result<String, Error> {
-    let text = shoal_proto::text::decode_exact(bytes).map_err(|error| {
+    let text = shoal_proto::syntax::text::decode_exact(bytes).map_err(|error| {
         let line = u32::try_from(error.line).unwrap_or(u32::MAX);
         Error::new(format!("{file_name}: {error}")).at((line, line))
     })?;

@@ -1,7 +1,7 @@
 //! Values of instructions: ports, durations, signals and health checks. The messages are those of dockerd.
 
 use shoal_model::HealthConfig;
-use shoal_proto::duration::{self, ParseError};
+use shoal_proto::syntax::duration::{self, ParseError};
 
 use crate::ast::{Command, Healthcheck};
 

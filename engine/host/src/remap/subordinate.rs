@@ -138,7 +138,7 @@ fn read(path: &Path) -> Result<String, RemapError> {
         path: path.to_owned(),
         source,
     })?;
-    Ok(shoal_proto::text::decode_unchecked(&bytes))
+    Ok(shoal_proto::syntax::text::decode_unchecked(&bytes))
 }
 
 /// Finds a user or group by its number if `wanted` is a number, and otherwise by its name.

@@ -100,7 +100,7 @@ async fn the_image_for_this_machine_is_taken() {
     let parts = parts();
     let mut ours = descriptor(&parts.manifest, MANIFEST);
     ours["platform"] =
-        json!({"os": "linux", "architecture": shoal_proto::platform::host_architecture()});
+        json!({"os": "linux", "architecture": shoal_proto::syntax::platform::host_architecture()});
     let other = json!({"mediaType": MANIFEST, "digest": Digest::of(b"other"), "size": 5,
         "platform": {"os": "linux", "architecture": "s390x"}});
     let inner = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [other, ours]})

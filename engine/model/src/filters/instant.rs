@@ -4,8 +4,8 @@
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use shoal_proto::duration;
 use shoal_proto::error::Failure;
+use shoal_proto::syntax::duration;
 use shoal_proto::time::Timestamp;
 
 use super::Filters;

@@ -16,7 +16,7 @@ use http::header::USER_AGENT;
 use http::request::Parts;
 use serde::Serialize;
 use shoal_proto::id::TaskId;
-use shoal_proto::requests::Outcome;
+use shoal_proto::network::requests::Outcome;
 use tokio::time::Instant;
 
 use crate::limits;

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::requests::NodeCounts;
+use shoal_proto::network::requests::NodeCounts;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use shoal_proto::route::{Guard, Route};
+use shoal_proto::network::route::{Guard, Route};
 
 pub(crate) use self::login::Login;
 use self::login::{Checker, credentials};

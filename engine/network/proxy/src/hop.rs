@@ -21,7 +21,7 @@ use rustls::{
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use shoal_proto::id::TaskId;
-use shoal_proto::route::KeyPair;
+use shoal_proto::network::route::KeyPair;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_proto::requests::{BOUNDS_MS, Counts, Outcome};
+use shoal_proto::network::requests::{BOUNDS_MS, Counts, Outcome};
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -134,7 +134,7 @@ pub(crate) fn micros(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::requests::Outcomes;
+    use shoal_proto::network::requests::Outcomes;
 
     use super::*;
 

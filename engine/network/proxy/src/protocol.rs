@@ -24,8 +24,8 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec;
-use shoal_proto::requests::NodeCounts;
-use shoal_proto::route::CertificateRecord;
+use shoal_proto::network::requests::NodeCounts;
+use shoal_proto::network::route::CertificateRecord;
 
 use crate::table::{Keys, Table};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::requests::ServiceCounts;
-use shoal_proto::route::{ProxyRecord, Route};
+use shoal_proto::network::requests::ServiceCounts;
+use shoal_proto::network::route::{ProxyRecord, Route};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

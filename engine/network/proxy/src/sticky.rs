@@ -7,7 +7,7 @@ use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use sha2::{Digest, Sha256};
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::route::Route;
+use shoal_proto::network::route::Route;
 
 /// Stands for a task in a cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::route::{CertificateRecord, Gate, ProxyRecord, Route};
+use shoal_proto::network::route::{CertificateRecord, Gate, ProxyRecord, Route};
 
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {

@@ -22,8 +22,8 @@ use http_body_util::BodyExt;
 use http_body_util::channel::{Channel, Sender};
 use hyper::body::{Bytes, Incoming};
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::requests::ServiceCounts;
-use shoal_proto::route::{CertificateRecord, KeyPair, parse_routes};
+use shoal_proto::network::requests::ServiceCounts;
+use shoal_proto::network::route::{CertificateRecord, KeyPair, parse_routes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 

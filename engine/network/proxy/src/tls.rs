@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use shoal_proto::route::{CertificateRecord, KeyPair};
+use shoal_proto::network::route::{CertificateRecord, KeyPair};
 
 use crate::request::matching::Hosts;
 

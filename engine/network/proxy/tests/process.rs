@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use http_body_util::channel::Channel;
 use libtest_mimic::{Arguments, Trial};
 use rustix::process::{Pid, Signal};
-use shoal_proto::route::{CertificateRecord, parse_routes};
+use shoal_proto::network::route::{CertificateRecord, parse_routes};
 use shoal_proxy::{Backend, Options, Place, Ports, Proxy, Service, Wanted};
 use tempfile::TempDir;
 use tokio::net::TcpStream;

@@ -7,7 +7,7 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
 use shoal_host::options::{DefaultBridge, LocalNetworkOptions};
 use shoal_proto::error::Failure;
-use shoal_proto::subnets::{SMALLEST_IPV6_MTU, overlap};
+use shoal_proto::network::subnets::{SMALLEST_IPV6_MTU, overlap};
 
 use super::{check_ipv6, check_ipv6_link};
 use crate::addresses::{check_usable, is_host};

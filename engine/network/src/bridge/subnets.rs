@@ -12,7 +12,7 @@ use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_host::options::AddressPool;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::subnets::overlap;
 
 use super::BRIDGE_ALIAS;
 use crate::addresses::{

@@ -11,7 +11,7 @@ use std::time::Duration;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::nft::Table;
-use shoal_proto::cluster_network::changes;
+use shoal_proto::assignment::cluster_network::changes;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::Protocol;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use shoal_proto::host_network::{PathFault, SMALLEST_PATH_MTU};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::host_network::{PathFault, SMALLEST_PATH_MTU};
 
 use super::Peers;
 

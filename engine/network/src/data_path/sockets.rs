@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use shoal_engine_sys::netlink::link::{self, Vxlan};
 use shoal_engine_sys::netns::Namespace;
-use shoal_proto::host_network::ETHERNET_MTU;
+use shoal_proto::object::host_network::ETHERNET_MTU;
 
 use super::Path;
 use super::packet::{INNER_PORT, MESSAGE_BYTES, Message};

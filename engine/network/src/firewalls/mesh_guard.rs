@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::foreign::{self, user_chain};
-use shoal_proto::subnets::overlap;
+use shoal_proto::network::subnets::overlap;
 
 use super::Firewalls;
 use super::refusals::{self, Refusal};

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_model::network::{IpamPool, NetworkCreate};
-use shoal_proto::boolean;
 use shoal_proto::error::Failure;
+use shoal_proto::syntax::boolean;
 
 use super::Subnet;
 use crate::addresses::{check_usable, first_host, is_host};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
+use shoal_proto::assignment::cluster_network::{Published, changes};
 use shoal_proto::assignment::{EndpointRecord, NetworkRecord, PublishedRecord};
-use shoal_proto::cluster_network::{Published, changes};
 use shoal_proto::spec::PortConfig;
 
 use super::{Mesh, MeshPorts};

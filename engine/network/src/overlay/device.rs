@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use shoal_engine_sys::netlink::link::{self, Link, Mac, Vxlan};
 use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, Request, neighbour};
 use shoal_engine_sys::netns::{self, Namespace};
-use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
+use shoal_proto::object::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 
 use super::plan::{Device, Observed};
 use crate::error::{NetworkError, Result};

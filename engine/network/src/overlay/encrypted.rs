@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use shoal_engine_sys::netlink::NetlinkSocket;
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::VXLAN_BYTES;
+use shoal_proto::object::host_network::VXLAN_BYTES;
 
 use super::plan::network_mtu;
 use crate::core::Core;
@@ -73,8 +73,8 @@ mod tests {
     use std::net::IpAddr;
 
     use shoal_proto::assignment::{EndpointOwner, EndpointRecord, NetworkRecord};
-    use shoal_proto::encryption::{PeerRecord, TunnelEnd, TunnelSpec};
     use shoal_proto::id::{NetworkId, NodeId};
+    use shoal_proto::network::encryption::{PeerRecord, TunnelEnd, TunnelSpec};
 
     use super::super::plan::desired_device;
     use super::*;

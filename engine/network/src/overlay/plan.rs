@@ -24,11 +24,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use imbl::ordset::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use shoal_engine_sys::netlink::link::Mac;
+use shoal_proto::assignment::cluster_network::changes;
 use shoal_proto::assignment::{EndpointRecord, NetworkRecord};
-use shoal_proto::cluster_network::changes;
-use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::subnets::SMALLEST_IPV6_MTU;
+use shoal_proto::network::subnets::SMALLEST_IPV6_MTU;
+use shoal_proto::object::host_network::overlay_overhead;
 
 use crate::addresses::mac_of;
 use crate::types::{ClusterNetwork, ClusterNetworkState};

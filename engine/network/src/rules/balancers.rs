@@ -10,7 +10,7 @@ use imbl::OrdMap;
 use shoal_engine_sys::nft::{
     Chain, Chains, Datum, Elements, Kind, Rule, Set, Value, Values, Verdict,
 };
-use shoal_proto::cluster_network::changes;
+use shoal_proto::assignment::cluster_network::changes;
 
 /// What one virtual address or one port adds to a ruleset.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Values, Verdict,
 };
-use shoal_proto::cluster_network::changes;
+use shoal_proto::assignment::cluster_network::changes;
 use shoal_proto::spec::{PortConfig, Protocol};
 
 use super::balancers::{Balancer, Balancers};

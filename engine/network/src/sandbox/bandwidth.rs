@@ -1,8 +1,8 @@
 //! Records the bandwidth limits of sandboxes, and passes them to their [shapers](crate::shaper).
 
 use shoal_engine_sys::netns::Namespace;
-use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::Failure;
+use shoal_proto::network::bandwidth::Bandwidth;
 
 use crate::core::Core;
 use crate::error::{Collected, Result};

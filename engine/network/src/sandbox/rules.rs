@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::nft::Table;
-use shoal_proto::cluster_network::changes;
+use shoal_proto::assignment::cluster_network::changes;
 
 use crate::core::{Core, SANDBOX_TABLE};
 use crate::error::{NetworkError, Result};

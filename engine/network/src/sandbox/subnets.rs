@@ -3,7 +3,7 @@
 use ipnet::Ipv4Net;
 use shoal_engine_sys::netlink::address::{self, Route};
 use shoal_engine_sys::netlink::link;
-use shoal_proto::subnets::Subnets;
+use shoal_proto::network::subnets::Subnets;
 
 use crate::core::Core;
 use crate::error::Result;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_engine_sys::netlink::traffic::{Hook, TokenBucket};
-use shoal_proto::bandwidth::{Bandwidth, Rate};
+use shoal_proto::network::bandwidth::{Bandwidth, Rate};
 
 const INCOMING_QUEUE: &str = "incoming";
 const OUTGOING_QUEUE: &str = "outgoing";

@@ -339,7 +339,7 @@ fn invalid(path: &Path, line: usize, reason: &str) -> AccessError {
 
 /// Returns the lines of a file with their numbers, without empty lines and comments.
 fn lines(path: &Path) -> Result<Vec<(usize, String)>, AccessError> {
-    let text = shoal_proto::text::read(path)
+    let text = shoal_proto::syntax::text::read(path)
         .map_err(|error| AccessError::Unreadable(path.to_owned(), error))?;
     let lines = text.lines().enumerate();
     let lines = lines.map(|(number, line)| (number + 1, line.trim().to_owned()));

@@ -7,7 +7,7 @@ use oci_spec::runtime::{
     LinuxSyscallBuilder,
 };
 
-use shoal_proto::platform::host_architecture;
+use shoal_proto::syntax::platform::host_architecture;
 
 use super::{Argument, Condition, Profile, SeccompError, SyscallRule};
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use shoal_proto::error::Failure;
-use shoal_proto::text::decode_unchecked;
+use shoal_proto::syntax::text::decode_unchecked;
 
 use super::{failed, write};
 

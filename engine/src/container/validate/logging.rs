@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use shoal_proto::boolean;
 use shoal_proto::error::Failure;
-use shoal_proto::size;
+use shoal_proto::syntax::{boolean, size};
 
 use shoal_model::LogConfig;
 use shoal_runtime::logs::gelf::Compression;

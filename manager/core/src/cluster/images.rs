@@ -13,8 +13,8 @@ mod tests;
 use std::collections::BTreeMap;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{CopyState, KeptImage};
 use shoal_proto::object::NodeState;
+use shoal_proto::object::image::{CopyState, KeptImage};
 use shoal_proto::spec::{DigestSource, NodeRole, ServiceSpec};
 
 use crate::store::Store;

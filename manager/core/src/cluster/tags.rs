@@ -10,8 +10,8 @@ mod search;
 mod tests;
 
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::image::ImageDescriptor;
 use shoal_proto::object::Service;
+use shoal_proto::object::image::ImageDescriptor;
 use shoal_proto::spec::DigestSource;
 
 pub use decide::{Facts, decide};

@@ -17,8 +17,8 @@ use ipnet::Ipv4Net;
 use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{AttachmentId, IdSource, NodeId};
+use shoal_proto::network::subnets::Subnets;
 use shoal_proto::object::{Attachment, Network};
-use shoal_proto::subnets::Subnets;
 
 use super::{Planned, Reply, one};
 use crate::network::allocator::{free_address, grown, list_subnets};

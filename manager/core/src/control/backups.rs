@@ -1,8 +1,8 @@
 //! Requests about backups and standby copies.
 
-use shoal_proto::backup::{BackupRequest, Hidden, Location, PasswordStep, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::object::Cluster;
+use shoal_proto::object::backup::{BackupRequest, Hidden, Location, PasswordStep, Target};
 use shoal_proto::time::Timestamp;
 
 use super::{name_conflict, service};

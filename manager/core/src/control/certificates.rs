@@ -1,10 +1,10 @@
 //! The writes of the leader's loop for certificates, and `shoal route retry`.
 
-use shoal_proto::certificate::{Certificate, CertificateRequest, RouteKeys};
 use shoal_proto::error::Failure;
 use shoal_proto::id::CertificateId;
+use shoal_proto::network::route::parse_host;
 use shoal_proto::object::Cluster;
-use shoal_proto::route::parse_host;
+use shoal_proto::object::certificate::{Certificate, CertificateRequest, RouteKeys};
 use shoal_proto::time::Timestamp;
 
 use crate::network::certificates::{is_obsolete, retry};

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use shoal_proto::control::EndedTask;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::object::{RestartTrack, Service, Task, TaskStatus};
+use shoal_proto::object::{RestartTrack, Service, Task, TaskState, TaskStatus};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::Planned;

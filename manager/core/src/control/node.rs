@@ -5,9 +5,8 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::check_manager;
-use shoal_proto::object::{Node, NodeState};
+use shoal_proto::object::{Node, NodeState, TaskState};
 use shoal_proto::spec::{NodeRole, NodeSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Context, Planned, Reply, check_version, cluster, one};

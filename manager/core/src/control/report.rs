@@ -6,11 +6,10 @@
 
 use std::net::IpAddr;
 
-use shoal_proto::cause::Cause;
 use shoal_proto::control::Report;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::{NodeState, NodeStatus, TaskStatus};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{NodeState, NodeStatus, TaskState, TaskStatus};
 use shoal_proto::time::Timestamp;
 
 use super::outage::Outage;

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use shoal_proto::autoscale::Step;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
+use shoal_proto::network::requests::{Outcome, SiteFailure};
+use shoal_proto::object::rollout::{Comparison, Hold, Judgement, Verdict};
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::requests::{Outcome, SiteFailure};
-use shoal_proto::rollout::{Comparison, Hold, Judgement, Verdict};
 use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::autoscale::Step;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, done};

@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::control::ControlRequest;
+use shoal_proto::network::route::is_below;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Cluster, Service};
-use shoal_proto::route::is_below;
 use shoal_proto::spec::{SecretReference, ServiceSpec};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::network::routes::guard_of;
 use crate::services::revision::{is_admin, is_same};

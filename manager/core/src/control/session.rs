@@ -1,7 +1,7 @@
 //! Makes the links to the dashboard, trades them for sessions, and ends these.
 
-use shoal_proto::dashboard::{LINK_LIFE, SESSION_LIFE, Session, SessionChange};
 use shoal_proto::error::Failure;
+use shoal_proto::spec::dashboard::{LINK_LIFE, SESSION_LIFE, Session, SessionChange};
 use shoal_proto::time::Timestamp;
 
 use super::user::{cluster_of, position};

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::control::StackRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
-use shoal_proto::stack::StackSpec;
+use shoal_proto::object::stack::StackSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, resource, service};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::rollout::{Drain, Hold, Rebalance, Steering};
 use shoal_proto::object::{Node, Service, UpdateState, UpdateStatus};
-use shoal_proto::rollout::{Drain, Hold, Rebalance, Steering};
 use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::time::Timestamp;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::error::Failure;
+use shoal_proto::network::route::parse_host;
 use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
-use shoal_proto::route::parse_host;
 
 use super::{Planned, Reply, one};
 use crate::store::Store;

@@ -15,8 +15,8 @@ mod standbys;
 mod subject;
 pub mod turns;
 
-use shoal_proto::backup::Target;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::Target;
 use shoal_proto::time::Timestamp;
 
 pub use self::subject::{Data, Subject};

@@ -79,8 +79,8 @@ mod tests {
     use shoal_proto::level::LEVEL;
     use shoal_proto::object::User;
     use shoal_proto::object::UserRole;
+    use shoal_proto::object::stack::StackService;
     use shoal_proto::spec::Retention;
-    use shoal_proto::stack::StackService;
 
     use super::*;
     use crate::control::{Context, plan_request};

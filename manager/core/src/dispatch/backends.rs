@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{NetworkId, ServiceId};
-use shoal_proto::object::{NodeState, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{NodeState, Task, TaskState};
 
 use crate::store::Store;
 

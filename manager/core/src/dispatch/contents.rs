@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::assignment::compact::Dictionary;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
-use shoal_proto::compact::Dictionary;
 use shoal_proto::id::NetworkId;
 
 use super::message::Shared;

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
+use shoal_proto::assignment::compact::Part;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
-use shoal_proto::compact::Part;
 use shoal_proto::object::Task;
 use shoal_proto::wire::PackedAssignments;
 

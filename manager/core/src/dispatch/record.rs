@@ -8,14 +8,13 @@ use shoal_proto::assignment::{
     AssignmentItem, EndpointOwner, EndpointRecord, FormerOwner, NetworkRecord, PublishedRecord,
     ServiceRecord,
 };
-use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
-use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::object::{Attachment, Network, Node, NodeState, Service, Task};
+use shoal_proto::network::encryption::PeerRecord;
+use shoal_proto::object::host_network::overlay_overhead;
+use shoal_proto::object::template::Values;
+use shoal_proto::object::{Attachment, Network, Node, NodeState, Service, Task, TaskState};
 use shoal_proto::spec::{PortConfig, PublishMode};
-use shoal_proto::task_state::TaskState;
-use shoal_proto::template::Values;
 
 use super::backends::Backends;
 use crate::network::allocator::former_networks;

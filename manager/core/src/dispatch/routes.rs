@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::assignment::AssignmentItem;
-use shoal_proto::dashboard;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::network::route::{
+    CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord,
+};
 use shoal_proto::object::{Node, Service, Task};
-use shoal_proto::route::{CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord};
-use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
+use shoal_proto::spec::{Availability, NodeRole, ServiceSpec, dashboard};
 
 use super::Items;
 use crate::network::routes::{enforced_guard, enforced_routes, has_guard, presented, serves};

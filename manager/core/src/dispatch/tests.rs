@@ -3,17 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::assignment::compact::Reader;
 use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
-use shoal_proto::compact::Reader;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{
     ConfigReference, ConfigSpec, EndpointMode, FileTarget, NetworkAttachmentSpec, SecretReference,
     SecretSpec, ServiceSpec, UpdateConfig,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::{Hub, Message, full};
 use crate::testing::{World, global, image, on, overlay, port, replicated, with_task};

@@ -23,9 +23,9 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use shoal_proto::id::NetworkId;
+use shoal_proto::network::subnets::Subnets;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{PortConfig, PublishMode, ServiceSpec};
-use shoal_proto::subnets::Subnets;
 
 use crate::store::Store;
 use crate::store::draft::Draft;

@@ -3,10 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use shoal_proto::encryption::{EncryptionSpec, TunnelSpec};
 use shoal_proto::error::Failure;
 use shoal_proto::extension::ENCRYPTION_PORT;
 use shoal_proto::id::NetworkId;
+use shoal_proto::network::encryption::{EncryptionSpec, TunnelSpec};
 use shoal_proto::object::Network;
 use shoal_proto::spec::{NetworkSpec, Protocol};
 

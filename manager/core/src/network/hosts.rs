@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
-use shoal_proto::host_network::{
+use shoal_proto::object::host_network::{
     ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
 };
 use shoal_proto::object::{Node, NodeState};
@@ -46,7 +46,7 @@ pub(crate) fn lacks_contacts(node: &Node) -> bool {
 
 /// Describes a network of a host that this subnet would hide from containers.
 pub fn hidden_network(store: &Store, subnet: Ipv4Net) -> Option<String> {
-    let overlaps = |other: &&Ipv4Net| shoal_proto::subnets::overlap(*other, &subnet);
+    let overlaps = |other: &&Ipv4Net| shoal_proto::network::subnets::overlap(*other, &subnet);
     let (node, used) = store.nodes().find_map(|node| {
         let host = report(node)?;
         Some((

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Node, Secret, Service};
-use shoal_proto::route::{
+use shoal_proto::network::route::{
     Guard, HTTP_PORT, HTTPS_PORT, KeyPair, OwnCertificate, Private, Route, is_below, is_local,
     parse_users,
 };
+use shoal_proto::object::{Node, Secret, Service};
 use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
-use shoal_proto::text::mend_pem;
+use shoal_proto::syntax::text::mend_pem;
 use strum::IntoStaticStr;
 
 use crate::store::Store;

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::StackId;
-use shoal_proto::object::{Network, Node, Service, Task, Volume};
+use shoal_proto::object::{Network, Node, Service, Task, TaskState, Volume};
 use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
 use crate::network::allocator;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::Node;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Node, TaskState};
 use shoal_proto::time::Timestamp;
 
 use super::{Dirty, Due, Planner, SlotKey, plan_all};

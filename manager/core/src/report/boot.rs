@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::alone::{Obstacle, Restraint};
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::object::alone::{Obstacle, Restraint};
 use shoal_proto::object::{Cluster, Service, Task};
 use shoal_proto::spec::{Mount, MountKind, NodeRole, RestartCondition, is_shared_file_system};
 

@@ -4,12 +4,11 @@ mod certificates;
 mod decisions;
 mod lifecycle;
 
-use shoal_proto::autoscale::Step;
-use shoal_proto::cause::Cause;
-use shoal_proto::certificate::{Certificate, Issued, Setback};
-use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState, Volume};
-use shoal_proto::rollout::{Comparison, Verdict};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::certificate::{Certificate, Issued, Setback};
+use shoal_proto::object::rollout::{Comparison, Verdict};
+use shoal_proto::object::{Node, NodeState, Service, Task, TaskState, UpdateState, Volume};
+use shoal_proto::spec::autoscale::Step;
 use strum::{EnumIter, IntoStaticStr};
 
 pub use self::lifecycle::Fact;

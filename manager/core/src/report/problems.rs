@@ -11,7 +11,7 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use shoal_proto::problem::Problem;
+use shoal_proto::object::problem::Problem;
 use shoal_proto::time::Timestamp;
 
 pub use super::trouble::Outside;

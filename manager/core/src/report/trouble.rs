@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::Service;
-use shoal_proto::problem::{self, Problem};
+use shoal_proto::object::problem::{self, Problem};
 use shoal_proto::time::Timestamp;
 
 pub use self::kind::{Kind, Row};

@@ -7,19 +7,18 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-use shoal_proto::alone::{Obstacle, Restraint};
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::extension::BOOT_ALONE;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Cluster, StandbyCopy, Volume};
-use shoal_proto::rollout::Outcome;
-use shoal_proto::route::parse_routes;
+use shoal_proto::network::route::parse_routes;
+use shoal_proto::object::alone::{Obstacle, Restraint};
+use shoal_proto::object::rollout::Outcome;
+use shoal_proto::object::{Cluster, StandbyCopy, TaskState, Volume};
 use shoal_proto::spec::{
     FailureAction, FileTarget, Mount, MountKind, RestartCondition, SecretReference, SecretSpec,
     SecretStorage, ServiceSpec, UpdateConfig, UpdateOrder, VolumeAffinity,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Origin;
 

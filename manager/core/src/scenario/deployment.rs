@@ -16,8 +16,8 @@ use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Service;
+use shoal_proto::object::stack::{Condition, Dependency, Stack, StackService, StackState};
 use shoal_proto::spec::{FileTarget, SecretReference, SecretSpec, ServiceSpec};
-use shoal_proto::stack::{Condition, Dependency, Stack, StackService, StackState};
 
 use crate::services::stack::{Progress, progress};
 use crate::testing::{Fate, World, image, replicated};

@@ -1,12 +1,12 @@
 //! The diagnosis of services in the states that the planners leave.
 
-use shoal_proto::cause::{Cause, UNHEALTHY};
 use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::cause::{Cause, UNHEALTHY};
 use shoal_proto::spec::{
     Availability, FailureAction, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::report::diagnosis::Diagnosis;
 use crate::testing::{Fate, World, global, image, replicated, status, with_task};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, Mount, MountKind, ServiceMode};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, global, image, replicated, with_task};
 

@@ -1,8 +1,8 @@
 //! Global services.
 
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, FailureAction, Platform, UpdateConfig, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, global, image, with_task};
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use shoal_proto::cause::Cause;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::object::{Cluster, Network};
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::host_network::HostNetwork;
+use shoal_proto::object::{Cluster, Network, TaskState};
 use shoal_proto::spec::{IpamConfig, NetworkSpec, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use crate::network::allocator::Shortage;
 use crate::report::incident::{Fact, Incident, incidents};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NetworkAllocation;
+use shoal_proto::object::host_network::{HostNetwork, PathFault};
 use shoal_proto::spec::{Protocol, PublishMode, ServiceSpec};
 
 use crate::network::hosts::overlap_warning;

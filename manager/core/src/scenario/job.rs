@@ -10,12 +10,12 @@ use proptest::prelude::*;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::ServiceId;
-use shoal_proto::job::RunState::{self, Completed, Failed, Replaced, Running};
-use shoal_proto::rollout::Outcome;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::job::RunState::{self, Completed, Failed, Replaced, Running};
+use shoal_proto::object::rollout::Outcome;
 use shoal_proto::spec::{
     Availability, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::report::trouble::{Kind as Fault, Trouble, jobs};
 use crate::services::job::Progress;

@@ -13,9 +13,8 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::LEVEL;
-use shoal_proto::object::{Cluster, Volume};
+use shoal_proto::object::{Cluster, TaskState, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::{
     CopyReport, CopyState, Duty, Origin, Storage, VolumeRecord, VolumeReport,
 };

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::object::{MovePhase, Volume};
-use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{
     Mount, MountKind, RestartCondition, RestartPolicy, ServiceSpec, VolumeAffinity,
 };

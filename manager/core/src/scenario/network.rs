@@ -5,12 +5,11 @@ use std::net::Ipv4Addr;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::object::NodeState;
+use shoal_proto::object::{NodeState, TaskState};
 use shoal_proto::spec::{
     EndpointMode, FailureAction, IpamConfig, NetworkSpec, Protocol, PublishMode, ServiceSpec,
     UpdateConfig,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::services::validate::awaits_removal;
 use crate::testing::{World, on, overlay, port, replicated, with_task};

@@ -2,8 +2,8 @@
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, NodeRole};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, global, replicated, with_task};
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{
     Availability, Platform, PortConfig, PublishMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, global, image, port, replicated, with_task};
 

@@ -11,13 +11,12 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use shoal_proto::control::{AttachmentSpec, ControlRequest};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::object::NodeState;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::rollout::Steering;
+use shoal_proto::object::{NodeState, TaskState};
 use shoal_proto::spec::{
     Availability, FailureAction, IpamConfig, NetworkSpec, RestartCondition, RestartPolicy,
     ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::services::update::is_advancing;
 use crate::testing::{

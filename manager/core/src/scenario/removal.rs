@@ -3,10 +3,10 @@
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{
     ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec, ServiceSpec,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, image, on, overlay, replicated, with_task};
 

@@ -1,8 +1,8 @@
 //! Replicated services.
 
 use shoal_proto::control::ControlRequest;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, Mount, ServiceMode};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, image, replicated, with_task};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{RestartCondition, RestartPolicy, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, replicated, with_task};
 

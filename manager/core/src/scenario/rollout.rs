@@ -17,9 +17,9 @@ use proptest::prelude::*;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, global, image, replicated};
 

@@ -5,16 +5,16 @@ mod guards;
 use std::collections::BTreeMap;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
-use shoal_proto::autoscale::Bounds;
-use shoal_proto::certificate::{Certificate, Issued};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::network::route::{RouteRecord, RoutingSpec, parse_routes};
 use shoal_proto::object::Cluster;
-use shoal_proto::route::{RouteRecord, RoutingSpec, parse_routes};
+use shoal_proto::object::certificate::{Certificate, Issued};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
+use shoal_proto::spec::autoscale::Bounds;
 use shoal_proto::spec::{
     Availability, PublishMode, SecretReference, SecretSpec, ServiceMode, ServiceSpec,
 };
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::dispatch::{Hub, full};
 use crate::network::routes::presented;

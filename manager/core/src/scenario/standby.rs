@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::{Availability, RestartCondition, UpdateConfig, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use super::job::{restarting, started};
 use crate::testing::{Fate, World, global, image, replicated};

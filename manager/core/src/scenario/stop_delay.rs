@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::TaskState;
 
 use crate::testing::{World, replicated, with_task};
 

@@ -11,16 +11,15 @@ mod rollback;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::cause::UNHEALTHY;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::Task;
+use shoal_proto::object::cause::UNHEALTHY;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::{
     EndpointMode, FailureAction, PortConfig, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
     UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, image, port, replicated, with_task};
 

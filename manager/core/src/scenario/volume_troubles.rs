@@ -2,9 +2,9 @@
 
 use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::stack::StackService;
 use shoal_proto::object::{MoveCause, MoveFailure, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceSpec, UpdateOrder, VolumeAffinity};
-use shoal_proto::stack::StackService;
 
 use crate::report::diagnosis::Kind;
 use crate::report::health::{Condition, NodeHealth, Urgency, volume_urgency};

@@ -7,8 +7,8 @@ use shoal_proto::control::{ControlRequest, ControlResponse, Report};
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::LEVEL;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, Mount, MountKind, ServiceSpec, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 
 use crate::report::incident::{Incident, incidents};
 use crate::store::migrate::raise;

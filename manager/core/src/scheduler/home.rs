@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Task, Volume};
+use shoal_proto::object::{Task, TaskState, Volume};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::moving::{self, Verdict};

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Node, Task};
+use shoal_proto::object::{Node, Task, TaskState};
 use shoal_proto::spec::{Availability, Platform, Protocol};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::network::routes::{WEB_PORTS, serves};

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::object::{Network, NodeState, Task};
+use shoal_proto::object::{Network, NodeState, Task, TaskState};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 
 use crate::scheduler::{Arrival, Targets};
 use crate::slot::enforcer::orphan_status;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::requests::NodeCounts;
+use shoal_proto::network::requests::NodeCounts;
 use shoal_proto::time::Timestamp;
 
 pub use crate::slot::direction::is_comparing;

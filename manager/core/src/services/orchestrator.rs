@@ -13,10 +13,9 @@ mod step;
 use std::sync::Arc;
 
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::MoveReason;
+use shoal_proto::object::rollout::MoveReason;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 
 use self::step::{Facts, Rules, Step, is_out};
 use crate::services::rollout::{self, rebalance};

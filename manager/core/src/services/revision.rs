@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
-use shoal_proto::note::{MANAGERS, Note};
+use shoal_proto::object::rollout::note::{MANAGERS, Note};
+use shoal_proto::object::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 

@@ -15,9 +15,8 @@ mod turns;
 use std::sync::Arc;
 
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::Service;
-use shoal_proto::rollout::MoveReason;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::rollout::MoveReason;
+use shoal_proto::object::{Service, TaskState};
 
 use crate::services::update::{self, SlotState};
 use crate::slot::Slots;

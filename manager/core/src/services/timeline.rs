@@ -119,7 +119,7 @@ fn correct_node(node: &Arc<Node>, now: Timestamp) -> Option<Change> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::TaskState;
 
     use super::*;
     use crate::testing::{Fate, World, image, replicated};

@@ -2,8 +2,8 @@
 
 use crate::network::allocator::needs_mesh;
 use shoal_proto::flaw::Flaw;
+use shoal_proto::object::rollout::Hold;
 use shoal_proto::object::{Service, UpdateState};
-use shoal_proto::rollout::Hold;
 use shoal_proto::spec::{ServiceSpec, UpdateConfig, UpdateOrder};
 
 /// The message of an update that nothing holds up.

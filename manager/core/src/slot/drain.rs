@@ -14,10 +14,9 @@ use std::sync::Arc;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::Task;
-use shoal_proto::rollout::Drain;
+use shoal_proto::object::rollout::Drain;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::{Availability, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::move_order;

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Node, Service};
+use shoal_proto::object::{Node, Service, TaskState};
 use shoal_proto::spec::{Availability, TaskSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::Freshness;
 use crate::slot::restart::is_gone;

@@ -11,11 +11,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::cause::{Cause, EVICTED};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
-use shoal_proto::object::{Node, Task, TaskStatus, UpdateState};
+use shoal_proto::object::cause::{Cause, EVICTED};
+use shoal_proto::object::{Node, Task, TaskState, TaskStatus, UpdateState};
 use shoal_proto::spec::{Availability, ResourceAmount, TaskSpec};
-use shoal_proto::task_state::TaskState;
 
 use crate::slot::predecessor;
 use crate::slot::restart::is_gone;

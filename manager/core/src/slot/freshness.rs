@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::{RestartPolicy, TaskSpec};
-use shoal_proto::task_state::TaskState;
 
 use crate::store::Store;
 use crate::store::constraint;

@@ -1,6 +1,6 @@
 //! The reason for a new task.
 
-use shoal_proto::rollout::Move;
+use shoal_proto::object::rollout::Move;
 
 use super::Source;
 use crate::store::change::NewTask;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::ClusterSpec;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::restart::may_run;

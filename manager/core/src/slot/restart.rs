@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
+use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskState, TaskStatus};
 use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::crashes::{CRASH_WINDOW, crash_streak};

@@ -4,8 +4,8 @@
 //! The node cannot ask at that moment, so it gets the answer with the task. No store has it: it follows from the
 //! [`Terms`] of the service and from [`of_volume`], so the hub has to watch only these two for changes.
 
-use shoal_proto::alone::{Obstacle, Restraint};
 use shoal_proto::flaw::Flaw;
+use shoal_proto::object::alone::{Obstacle, Restraint};
 use shoal_proto::object::{Task, Volume};
 use shoal_proto::spec::{ServiceMode, ServiceSpec, VolumeAffinity};
 use shoal_proto::volume::Origin;

@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, Task, UpdateState};
+use shoal_proto::object::{NodeState, Task, TaskState, UpdateState};
 use shoal_proto::spec::{Availability, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;

@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::Task;
-use shoal_proto::rollout::MoveReason;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::rollout::MoveReason;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::time::Timestamp;
 
 use super::wait::is_blocked;

@@ -1,8 +1,8 @@
 //! Tells the waits of a task that end by themselves from those that need a person.
 
 use shoal_proto::object::Task;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::{Mount, MountKind};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::restart::may_run;
 use crate::store::Store;

@@ -10,11 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
+use shoal_proto::object::stack::Stack;
+use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task, TaskState, template};
 use shoal_proto::spec::{Labels, LogDriver, ServiceSpec, TaskSpec};
-use shoal_proto::stack::Stack;
-use shoal_proto::task_state::TaskState;
-use shoal_proto::template;
 use shoal_proto::time::Timestamp;
 
 use super::Store;

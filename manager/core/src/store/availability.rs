@@ -1,7 +1,7 @@
 //! Records when a node begins to take tasks, since when it is steady, and when its drain begins.
 
+use shoal_proto::object::rollout::{Drain, Steady};
 use shoal_proto::object::{Node, NodeState};
-use shoal_proto::rollout::{Drain, Steady};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use shoal_proto::backup::check::{Damage, Inspection};
-use shoal_proto::backup::{Chore, Protection, Runs, Target};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, ProtectionId};
 use shoal_proto::object::Volume;
+use shoal_proto::object::backup::check::{Damage, Inspection};
+use shoal_proto::object::backup::{Chore, Protection, Runs, Target};
 use shoal_proto::spec::Retention;
 
 use super::Store;

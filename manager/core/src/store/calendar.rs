@@ -8,10 +8,10 @@
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
-use shoal_proto::duration;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{SCHEDULE, SCHEDULE_TIME_ZONE};
 use shoal_proto::spec::Schedule;
+use shoal_proto::syntax::duration;
 use shoal_proto::time::Timestamp;
 
 /// Longest expression in bytes. Each check of a job parses it again.

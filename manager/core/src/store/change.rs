@@ -18,14 +18,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, StackId, TaskId};
+use shoal_proto::object::rollout::{Move, Rebalance};
+use shoal_proto::object::stack::{StackState, Step};
 use shoal_proto::object::{
     Endpoint, ManagerMember, NetworkAttachment, NodeDescription, NodeStatus, RestartTrack,
-    TaskStatus, UpdateStatus,
+    TaskState, TaskStatus, UpdateStatus,
 };
-use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
-use shoal_proto::stack::{StackState, Step};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 pub use super::kinds::{Object, ObjectKey};

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::{Node, NodeState, Task};
+use shoal_proto::object::{Node, NodeState, Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::Store;

@@ -11,8 +11,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
 use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId, TaskId, VolumeId};
-use shoal_proto::object::{Network, Service, Task, TaskStatus, Volume};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Network, Service, Task, TaskState, TaskStatus, Volume};
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;

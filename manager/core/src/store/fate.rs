@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::object::Task;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::time::Timestamp;
 
 /// The end of a task. Durations count from [`began`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::ImageNameId;
-use shoal_proto::image::{KeptImage, Tag};
+use shoal_proto::object::image::{KeptImage, Tag};
 
 use super::Store;
 

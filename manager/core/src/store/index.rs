@@ -9,9 +9,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
-use shoal_proto::object::{Attachment, Config, Network, Node, Secret, Service, Task};
+use shoal_proto::object::{Attachment, Config, Network, Node, Secret, Service, Task, TaskState};
 use shoal_proto::spec::{EndpointMode, Protocol, PublishMode};
-use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
 use super::counts::Counts;

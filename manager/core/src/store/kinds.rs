@@ -8,19 +8,19 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::backup::Protection;
-use shoal_proto::certificate::Certificate;
 use shoal_proto::id::{
     AttachmentId, CertificateId, ClusterId, ConfigId, Id, ImageNameId, NetworkId, NodeId,
     ProblemId, ProtectionId, ReceiverId, SecretId, ServiceId, StackId, TaskId, VolumeId,
 };
-use shoal_proto::image::{KeptImage, Tag};
+use shoal_proto::object::backup::Protection;
+use shoal_proto::object::certificate::Certificate;
+use shoal_proto::object::image::{KeptImage, Tag};
+use shoal_proto::object::problem::ProblemRecord;
+use shoal_proto::object::problem::receiver::Receiver;
+use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{
     Attachment, Cluster, Config, Meta, Network, Node, Secret, Service, Task, Volume,
 };
-use shoal_proto::problem::ProblemRecord;
-use shoal_proto::receiver::Receiver;
-use shoal_proto::stack::Stack;
 
 /// The type of one kind of object.
 pub(super) trait Kind: Sized + 'static {

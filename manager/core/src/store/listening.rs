@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task, TaskStatus, UpdateState};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Task, TaskState, TaskStatus, UpdateState};
 
 use super::Store;
 

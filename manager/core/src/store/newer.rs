@@ -12,8 +12,8 @@ pub mod specs;
 use std::sync::Arc;
 
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL, OLDEST_LEVEL, TooOld};
+use shoal_proto::object::stack::Stack;
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::Stack;
 
 pub use self::fields::Restrict;
 use super::Store;

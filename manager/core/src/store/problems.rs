@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{ProblemId, ReceiverId};
-use shoal_proto::problem::ProblemRecord;
-use shoal_proto::receiver::Receiver;
+use shoal_proto::object::problem::ProblemRecord;
+use shoal_proto::object::problem::receiver::Receiver;
 
 use super::Store;
 

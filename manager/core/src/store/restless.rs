@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Slot, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Slot, Task, TaskState};
 use shoal_proto::time::Timestamp;
 
 use super::Store;

@@ -3,12 +3,11 @@
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
-use shoal_proto::certificate::Certificate;
-use shoal_proto::dashboard;
 use shoal_proto::id::{CertificateId, ServiceId};
+use shoal_proto::network::route::{Guard, Route, RoutingSpec, is_below};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Guard, Route, RoutingSpec, is_below};
-use shoal_proto::spec::ClusterSpec;
+use shoal_proto::object::certificate::Certificate;
+use shoal_proto::spec::{ClusterSpec, dashboard};
 
 use super::Store;
 

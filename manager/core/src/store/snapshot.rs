@@ -11,18 +11,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::assignment::sparse::Sparse;
 use shoal_proto::codec::{self, DecodeError, SerializeSparse};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
+use shoal_proto::object::rollout::Move;
 use shoal_proto::object::{
     Attachment, Config, Meta, Network, NetworkAttachment, Node, RestartTrack, Secret, Task,
-    TaskStatus,
+    TaskState, TaskStatus,
 };
-use shoal_proto::rollout::Move;
-use shoal_proto::sparse::Sparse;
 use shoal_proto::sparse_fields;
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::kinds::{Kind, ROWS};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_proto::id::{ClusterId, StackId};
 use shoal_proto::object::Service;
+use shoal_proto::object::stack::{NAMESPACE_LABEL, Stack, StackState};
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackState};
 use shoal_proto::time::Timestamp;
 
 use super::Store;

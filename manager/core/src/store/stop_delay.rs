@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{NodeState, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{NodeState, Task, TaskState};
 
 use super::migrate::since;
 

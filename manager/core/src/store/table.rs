@@ -65,13 +65,13 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::backup::Protection;
-    use shoal_proto::certificate::Certificate;
-    use shoal_proto::image::{KeptImage, Tag};
+    use shoal_proto::object::backup::Protection;
+    use shoal_proto::object::certificate::Certificate;
+    use shoal_proto::object::image::{KeptImage, Tag};
+    use shoal_proto::object::problem::ProblemRecord;
+    use shoal_proto::object::problem::receiver::Receiver;
+    use shoal_proto::object::stack::Stack;
     use shoal_proto::object::{Cluster, Config, Network, Node, Secret, Service};
-    use shoal_proto::problem::ProblemRecord;
-    use shoal_proto::receiver::Receiver;
-    use shoal_proto::stack::Stack;
     use shoal_proto::time::Timestamp;
 
     use super::*;

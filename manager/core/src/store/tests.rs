@@ -7,13 +7,12 @@ use proptest::prelude::*;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{
     Cluster, Config, Network, NetworkAllocation, NetworkAttachment, Node, Secret, Service, Task,
-    TaskStatus,
+    TaskState, TaskStatus,
 };
 use shoal_proto::spec::{
     ClusterSpec, ConfigReference, ConfigSpec, ContainerSpec, Labels, LogDriver, NetworkSpec,
     SecretSpec, ServiceSpec, TaskSpec,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use strum::IntoEnumIterator;
 

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use imbl::OrdSet;
 use ipnet::Ipv4Net;
-use shoal_proto::encryption::{PublicKey, TunnelEnd};
 use shoal_proto::id::NodeId;
+use shoal_proto::network::encryption::{PublicKey, TunnelEnd};
 use shoal_proto::object::Node;
 
 /// Addresses inside the tunnel. All managers have to choose alike, so another range needs a new level.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::requests::{NodeCounts, Outcome, Outcomes};
+use shoal_proto::network::requests::{NodeCounts, Outcome, Outcomes};
 
 use super::World;
 use crate::services::decisions::{Answers, Observer, PERIOD, ProcessorTime, Questions};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Task;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::volume::{
     CopyReport, CopyState, Duty, Mark, Origin, Outcome, Storage, Transfer, TransferReport,
     VolumeRecord, VolumeReport,

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
+use shoal_proto::object::{Standing, Task, TaskState, Usage, Volume, VolumeUser};
 use shoal_proto::spec::Cover;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Origin;
 
 use super::wait::last_resort;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Node, Usage, Volume};
 use shoal_proto::spec::{ServiceSpec, VolumeAffinity};
-use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::volume::Storage;
 
 use crate::store::constraint::all_match;

@@ -4,9 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, Usage, Volume};
+use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, TaskState, Usage, Volume};
 use shoal_proto::spec::Availability;
-use shoal_proto::task_state::TaskState;
 
 use crate::store::constraint::all_match;
 use crate::store::{Store, Ties};

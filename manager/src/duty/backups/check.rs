@@ -2,9 +2,9 @@
 
 use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::check::{Extent, Finding, PARTS};
-use shoal_proto::backup::order::{Order, Outcome};
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::check::{Extent, Finding, PARTS};
+use shoal_proto::object::backup::order::{Order, Outcome};
 
 use super::{Ended, Nodes, Reporter, repository, snapshot, snapshots, target_in};
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use shoal_manager_core::store::{Store, no_target};
-use shoal_proto::backup::check::Finding;
-use shoal_proto::backup::order::{
-    BackupEvent, Event, Order, Outcome, Peer, Point, Repository, Ticket,
-};
-use shoal_proto::backup::{BackupRequest, Target};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::check::Finding;
+use shoal_proto::object::backup::order::{
+    BackupEvent, Event, Order, Outcome, Peer, Point, Repository, Ticket,
+};
+use shoal_proto::object::backup::{BackupRequest, Target};
 use shoal_proto::volume::NeededImage;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -1,7 +1,7 @@
 //! Passes the progress and the results of runs to the user who has asked for them.
 
-use shoal_proto::backup::order::BackupEvent;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::BackupEvent;
 use tokio::sync::mpsc;
 
 /// Tells a user how the work goes. The default tells nobody.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::BackupRequest;
-use shoal_proto::backup::check::{Extent, Finding};
-use shoal_proto::backup::order::{Item, Order, Restore};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Volume;
+use shoal_proto::object::backup::BackupRequest;
+use shoal_proto::object::backup::check::{Extent, Finding};
+use shoal_proto::object::backup::order::{Item, Order, Restore};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Description;
 

@@ -8,11 +8,11 @@ use futures::future::join_all;
 use shoal_kit::entropy::Entropy;
 use shoal_manager_core::data::backups::{Data, Subject, retention};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::check::Extent;
-use shoal_proto::backup::order::{Item, Order, Source, WriteState};
-use shoal_proto::backup::{BackupRequest, Chore, Contents, RunNote};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::object::backup::check::Extent;
+use shoal_proto::object::backup::order::{Item, Order, Source, WriteState};
+use shoal_proto::object::backup::{BackupRequest, Chore, Contents, RunNote};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Description, Mark};
 

@@ -3,10 +3,10 @@
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::data::backups::{Data, Subject};
 use shoal_manager_core::store::Store;
-use shoal_proto::backup::Target;
-use shoal_proto::backup::order::{Item, Order, Saved};
 use shoal_proto::error::Failure;
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::backup::Target;
+use shoal_proto::object::backup::order::{Item, Order, Saved};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
 use super::{Nodes, Reporter};

@@ -5,9 +5,9 @@ use std::time::Duration;
 use shoal_manager_core::network::certificates::record::{self, Cause};
 use shoal_manager_core::network::certificates::{account, awaits_check};
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{Account, Certificate, Issued, RouteKeys, Setback};
 use shoal_proto::error::Failure;
-use shoal_proto::route::AcmeSpec;
+use shoal_proto::network::route::AcmeSpec;
+use shoal_proto::object::certificate::{Account, Certificate, Issued, RouteKeys, Setback};
 use shoal_proto::time::Timestamp;
 
 use crate::duty::{Rebuff, Work};

@@ -115,8 +115,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Certifi
 }
 
 fn read_pem(path: &Path) -> io::Result<String> {
-    let text = shoal_proto::text::decode_unchecked(&std::fs::read(path)?);
-    Ok(shoal_proto::text::mend_pem(&text))
+    let text = shoal_proto::syntax::text::decode_unchecked(&std::fs::read(path)?);
+    Ok(shoal_proto::syntax::text::mend_pem(&text))
 }
 
 /// Returns whether a PEM file contains an encrypted key, in the form of PKCS#8 or in the older form of

@@ -69,7 +69,7 @@ impl Overlaps {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::TaskState;
 
     use super::*;
     use crate::checks::unique::tests::task;

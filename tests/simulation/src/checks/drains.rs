@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
-use shoal_proto::object::{MovePhase, Node, NodeState, Service, Task};
+use shoal_proto::object::{MovePhase, Node, NodeState, Service, Task, TaskState};
 use shoal_proto::spec::{Availability, ServiceMode, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use super::volumes::PLAN_AGE;
 use crate::checks::Violation;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_manager_core::store::Store;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::{Service, Slot, UpdateState};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Slot, TaskState, UpdateState};
 use shoal_proto::time::Timestamp;
 
 use crate::checks::Violation;

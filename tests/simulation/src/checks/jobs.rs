@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::job::RunState;
-use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::checks::Violation;

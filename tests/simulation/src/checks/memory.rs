@@ -82,8 +82,7 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::id::ServiceId;
-    use shoal_proto::object::Service;
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::{Service, TaskState};
 
     use super::*;
     use crate::checks::unique::tests::{Built, task};

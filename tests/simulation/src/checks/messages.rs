@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use shoal_manager_core::report::problems::{Outside, find};
 use shoal_manager_core::store::Store;
-use shoal_proto::problem::Problem;
-use shoal_proto::receiver::Message;
+use shoal_proto::object::problem::Problem;
+use shoal_proto::object::problem::receiver::Message;
 use shoal_proto::time::Timestamp;
 
 use crate::{clock, outside};

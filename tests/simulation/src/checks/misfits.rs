@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
-use shoal_proto::object::{NodeState, Task};
+use shoal_proto::object::{NodeState, Task, TaskState};
 use shoal_proto::spec::Availability;
-use shoal_proto::task_state::TaskState;
 
 use super::drains::stopped;
 use super::volumes::PLAN_AGE;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::backup::order::Saved;
+use shoal_proto::object::backup::order::Saved;
 
 use super::Violation;
 use crate::volumes::Rows;

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Node, NodeState, Service, Task, UpdateState};
+use shoal_proto::object::{Node, NodeState, Service, Task, TaskState, UpdateState};
 use shoal_proto::spec::{Availability, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use super::volumes::PLAN_AGE;
 use crate::checks::Violation;

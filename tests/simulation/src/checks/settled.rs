@@ -10,9 +10,8 @@ use shoal_manager_core::store::Store;
 use shoal_proto::assignment::{AssignmentSet, EndpointOwner};
 use shoal_proto::codec;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::{Service, Task, UpdateState};
+use shoal_proto::object::{Service, Task, TaskState, UpdateState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 
 use super::{copies, jobs};
 use crate::containers::Containers;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::UpdateOrder;
-use shoal_proto::task_state::TaskState;
 
 use crate::checks::Violation;
 

@@ -1,8 +1,8 @@
 //! No deployment changes a service before its dependencies, or before its migration has completed.
 
 use shoal_manager_core::store::Store;
-use shoal_proto::job::RunState;
-use shoal_proto::stack::{Condition, Stack, Step, StepPhase};
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::stack::{Condition, Stack, Step, StepPhase};
 
 use crate::checks::Violation;
 
@@ -53,8 +53,8 @@ fn is_met(store: &Store, stack: &Stack, step: &Step, condition: Condition) -> bo
 mod tests {
     use std::sync::Arc;
 
-    use shoal_proto::job::Run;
     use shoal_proto::object::Service;
+    use shoal_proto::object::job::Run;
 
     use super::*;
     use crate::checks::unique::tests::Built;

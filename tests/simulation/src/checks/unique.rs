@@ -116,8 +116,7 @@ pub(super) mod tests {
 
     use shoal_manager_core::store::change::{Change, Object};
     use shoal_proto::id::{ServiceId, TaskId};
-    use shoal_proto::object::Task;
-    use shoal_proto::task_state::TaskState;
+    use shoal_proto::object::{Task, TaskState};
     use shoal_proto::time::Timestamp;
 
     use super::*;

@@ -6,9 +6,8 @@ use std::time::Duration;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Node, NodeState, Standing, Task, Volume};
+use shoal_proto::object::{Node, NodeState, Standing, Task, TaskState, Volume};
 use shoal_proto::spec::{Availability, Mount, ServiceSpec, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 
 use crate::checks::Violation;
 

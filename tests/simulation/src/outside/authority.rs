@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use shoal_manager::duty::{Authority, Rebuff, async_trait};
 use shoal_manager_core::store::Store;
-use shoal_proto::certificate::{Account, Issued, Order, Window};
 use shoal_proto::error::Failure;
-use shoal_proto::route::{KeyPair, Private};
+use shoal_proto::network::route::{KeyPair, Private};
+use shoal_proto::object::certificate::{Account, Issued, Order, Window};
 use shoal_proto::time::Timestamp;
 
 use super::SimulatedOutside;

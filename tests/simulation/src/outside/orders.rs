@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use shoal_manager::duty::Events;
-use shoal_proto::backup::order::{
-    Event, Item, Order, Outcome, Point, Restore, Saved, SavedSummary, Source,
-};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::object::backup::order::{
+    Event, Item, Order, Outcome, Point, Restore, Saved, SavedSummary, Source,
+};
 use tokio::time::sleep;
 
 use super::{SimulatedOutside, reach};

@@ -1,7 +1,7 @@
 //! The repository in the vault's target.
 
-use shoal_proto::backup::order::Saved;
 use shoal_proto::error::Failure;
+use shoal_proto::object::backup::order::Saved;
 
 use crate::checks::Backup;
 use crate::volumes::Rows;

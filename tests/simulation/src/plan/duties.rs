@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 use shoal_manager_core::store::Store;
-use shoal_proto::autoscale::Target;
-use shoal_proto::backup::Chore;
-use shoal_proto::certificate::CertificateRequest;
 use shoal_proto::control::ControlRequest;
+use shoal_proto::object::backup::Chore;
+use shoal_proto::object::certificate::CertificateRequest;
 use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::autoscale::Target;
 use shoal_proto::time::Timestamp;
 use tokio::time::sleep;
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager_core::store::Store;
-use shoal_proto::autoscale::{self, Autoscale, Bounds};
-use shoal_proto::backup::check::Checks;
-use shoal_proto::backup::{BackupRequest, Hidden, Location, Target};
 use shoal_proto::control::ControlRequest;
+use shoal_proto::network::route::Route;
 use shoal_proto::object::Volume;
-use shoal_proto::receiver::{Form, ReceiverRequest};
-use shoal_proto::route::Route;
+use shoal_proto::object::backup::check::Checks;
+use shoal_proto::object::backup::{BackupRequest, Hidden, Location, Target};
+use shoal_proto::object::problem::receiver::{Form, ReceiverRequest};
+use shoal_proto::spec::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::spec::{BackupSpec, Retention, ServiceSpec};
 
 use super::databases;

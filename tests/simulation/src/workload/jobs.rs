@@ -7,9 +7,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::object::Service;
+use shoal_proto::object::{Service, TaskState};
 use shoal_proto::spec::{Missed, Overlap, RestartPolicy, Schedule, ServiceMode, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::{service, set_image, update};
 use crate::containers::Fate;

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::ServiceSpec;
 
 /// Returns a random command, which may not suit the state of its object.

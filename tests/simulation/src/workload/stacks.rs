@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use shoal_proto::control::{ControlRequest, StackRequest};
+use shoal_proto::object::stack::{Condition, Dependency, StackService};
 use shoal_proto::spec::{FileTarget, SecretReference, SecretSpec};
-use shoal_proto::stack::{Condition, Dependency, StackService};
 
 use super::set_image;
 

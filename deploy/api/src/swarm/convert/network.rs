@@ -6,9 +6,9 @@ use std::net::Ipv6Addr;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use shoal_engine::model::network::{Ipam, IpamPool, NetworkCreate, NetworkInspect};
+use shoal_proto::network::subnets::Subnets;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
-use shoal_proto::subnets::Subnets;
 
 use super::{replaced, unsupported};
 use crate::error::ApiError;

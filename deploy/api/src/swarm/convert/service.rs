@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::extension::Extended;
-use shoal_proto::job::{JobStatus, Run};
 use shoal_proto::object::Service;
+use shoal_proto::object::job::{JobStatus, Run};
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, FailureAction, NetworkAttachmentSpec, PortConfig, Protocol,
     PublishMode, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,

@@ -318,8 +318,8 @@ pub(crate) fn task<'a>(
             state: status.state.into_str().to_owned(),
             message: status.message.clone(),
             err: task_error(task),
-            lacks_address: status.cause == Some(shoal_proto::cause::Cause::NoAddress)
-                && task.desired_state <= shoal_proto::task_state::TaskState::Running,
+            lacks_address: status.cause == Some(shoal_proto::object::cause::Cause::NoAddress)
+                && task.desired_state <= shoal_proto::object::TaskState::Running,
             restarts: status.restarts,
             container_status: status
                 .container
@@ -385,7 +385,7 @@ mod tests {
         one.status.ports = vec![shoal_proto::spec::PortConfig::default()];
         let ports = |one: &Task| task(one, |_| None).status.port_status.ports.len();
         assert_eq!(ports(&one), 1);
-        one.status.state = shoal_proto::task_state::TaskState::Shutdown;
+        one.status.state = shoal_proto::object::TaskState::Shutdown;
         assert_eq!(ports(&one), 0);
     }
 

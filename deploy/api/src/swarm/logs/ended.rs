@@ -8,8 +8,7 @@ use shoal_engine::task_logs::{EndedLog, Wanted};
 use shoal_manager::ManagerHandle;
 use shoal_operations::remote::{FAN_OUT, fetch};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Service, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::LogSubscription;
 

@@ -8,8 +8,8 @@ use shoal_operations::rights::{Caller, inherits_login};
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
+use shoal_proto::object::stack::{Condition, Dependency, StackService};
 use shoal_proto::spec::{NetworkSpec, ServiceSpec};
-use shoal_proto::stack::{Condition, Dependency, StackService};
 
 use crate::context::Context;
 use crate::error::ApiError;

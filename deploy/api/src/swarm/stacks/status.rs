@@ -8,8 +8,8 @@ use shoal_manager_core::services::stack::{Progress, progress};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::Object;
 use shoal_operations::tasks::lacks_node;
+use shoal_proto::object::stack::{Stack, StackSpec, StackState, StepPhase};
 use shoal_proto::object::{Service, Task};
-use shoal_proto::stack::{Stack, StackSpec, StackState, StepPhase};
 use shoal_proto::time::Timestamp;
 
 use crate::access::{Caller, hide};
@@ -123,8 +123,8 @@ fn changed_services(old: &StackSpec, new: &StackSpec) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::store::change::Change;
+    use shoal_proto::object::stack::NAMESPACE_LABEL;
     use shoal_proto::object::{Node, NodeState};
-    use shoal_proto::stack::NAMESPACE_LABEL;
 
     use super::*;
     use crate::swarm::test_store::{self, NODE, SERVICE};

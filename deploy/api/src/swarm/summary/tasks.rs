@@ -7,8 +7,7 @@ use std::sync::Arc;
 use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_operations::tasks::lacks_node;
-use shoal_proto::object::Task;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Task, TaskState};
 
 use crate::context::Context;
 use crate::error::ApiError;

@@ -57,7 +57,7 @@ pub struct ConfigFile(Value);
 impl ConfigFile {
     /// Parses a file. An empty file has no logins.
     pub(super) fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = shoal_proto::text::decode(bytes)?;
+        let text = shoal_proto::syntax::text::decode(bytes)?;
         if text.trim_ascii().is_empty() {
             return Ok(Self(Value::Object(Map::new())));
         }

@@ -3,7 +3,7 @@
 //! Backslashes stay as they are, so a text can be escaped twice, and a printed command still works.
 
 use serde_json::Value;
-use shoal_proto::go_template::LABELS;
+use shoal_proto::syntax::go_template::LABELS;
 
 /// Escapes a text that must stay within its line or cell.
 pub fn printable(text: &str) -> String {

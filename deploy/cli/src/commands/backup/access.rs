@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use clap::Args;
 use shoal_api_types::BackupAccess;
-use shoal_proto::backup::{DEFAULT_IMAGE, Hidden};
-use shoal_proto::text;
+use shoal_proto::object::backup::{DEFAULT_IMAGE, Hidden};
+use shoal_proto::syntax::text;
 
 #[derive(Debug, Args)]
 pub(crate) struct AccessFlags {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{BackupTarget, NewBackupTarget};
 use shoal_client::context::Context;
 use shoal_client::escape;
-use shoal_proto::backup::check::Checks;
+use shoal_proto::object::backup::check::Checks;
 use shoal_render::listing::{Listing, Row, row};
 
 use super::access::AccessFlags;

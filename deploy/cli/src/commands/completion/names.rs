@@ -9,7 +9,7 @@ use shoal_api_types::Service;
 use shoal_client::Filters;
 use shoal_client::Scope;
 use shoal_client::context::Context;
-use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 use crate::parse::host::{HostFlags, config_folder};
 

@@ -506,7 +506,7 @@ fn device(flag: &str) -> anyhow::Result<Value> {
 pub(crate) fn security_option(option: &str) -> anyhow::Result<String> {
     match option.split_once('=').or_else(|| option.split_once(':')) {
         Some(("seccomp", file)) if !["unconfined", "builtin"].contains(&file) => {
-            let text = shoal_proto::text::read(file)
+            let text = shoal_proto::syntax::text::read(file)
                 .with_context(|| format!("opening seccomp profile ({file}) failed"))?;
             let profile: Value = serde_json::from_str(&text)
                 .with_context(|| format!("compacting json for seccomp profile ({file}) failed"))?;

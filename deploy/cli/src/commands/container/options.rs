@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use shoal_api_types::{Mount, Ulimit};
-use shoal_proto::bandwidth::Bandwidth;
+use shoal_proto::network::bandwidth::Bandwidth;
 
 use crate::commands::image::pull::PullFlags;
 use crate::commands::refused::RunFlags;

@@ -8,7 +8,7 @@ use shoal_client::Endpoint;
 use shoal_client::contexts::{DEFAULT, DOCKER, Entry, TlsFile};
 use shoal_client::endpoint::tls;
 use shoal_client::look::Look as _;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 use shoal_render::output;
 
 use super::Contexts;

@@ -84,7 +84,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
         .with_context(|| unreadable(path))?;
-    Ok(shoal_proto::text::decode_unchecked(&bytes))
+    Ok(shoal_proto::syntax::text::decode_unchecked(&bytes))
 }
 
 fn unreadable(path: &Path) -> String {

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use shoal_client::Client;
-use shoal_proto::platform::{go_architecture, host_architecture};
+use shoal_proto::syntax::platform::{go_architecture, host_architecture};
 use shoal_render::exit::fail;
 
 /// The flag `--platform` of commands for images

@@ -7,7 +7,7 @@ use shoal_build_client::request::Export;
 use shoal_build_client::session::outputs::Target;
 use shoal_client::credentials::Registry;
 use shoal_client::image_name::Name;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::parse::csv;
 

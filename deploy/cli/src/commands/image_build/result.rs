@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 use shoal_build_client::session::outputs::OutputFile;
 use shoal_client::look::Look as _;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 use shoal_render::exit::silent;
 use shoal_render::output;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::parse::{csv, limit, pair};
 

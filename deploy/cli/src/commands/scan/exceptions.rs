@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use shoal_api_types::ScanReport;
+use shoal_proto::spec::vulnerability::Exception;
 use shoal_proto::time::Timestamp;
-use shoal_proto::vulnerability::Exception;
 use shoal_render::human::printable;
 use shoal_render::output;
 
@@ -21,7 +21,8 @@ impl Exceptions {
     pub(super) fn read(file: &Path, now: Timestamp) -> anyhow::Result<Self> {
         let failed = || format!("cannot read the exceptions in {}", file.display());
         let bytes = std::fs::read(file).with_context(failed)?;
-        let list = parse(&shoal_proto::text::decode_unchecked(&bytes)).with_context(failed)?;
+        let list =
+            parse(&shoal_proto::syntax::text::decode_unchecked(&bytes)).with_context(failed)?;
 
         for expired in list.iter().filter(|one| one.expires <= now) {
             let id = printable(&expired.id);

@@ -1,7 +1,7 @@
 //! Reports for people. The cells of a line are separated by tabs, for [`shoal_render::table::align`].
 
 use shoal_api_types::{ScanReport, Vulnerability};
-use shoal_proto::vulnerability::Severity;
+use shoal_proto::spec::vulnerability::Severity;
 use shoal_render::human::printable;
 use strum::IntoEnumIterator;
 

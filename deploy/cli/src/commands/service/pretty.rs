@@ -6,7 +6,7 @@ use shoal_api_types::{
     ResourceRequirements, Service, UpdateConfig, UpdateStatus,
 };
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
-use shoal_proto::route::Route;
+use shoal_proto::network::route::Route;
 use shoal_render::human::{binary_size, capitalized, printable, printable_json};
 
 use super::list::mode;

@@ -157,7 +157,8 @@ impl Shortage {
             self.0 = None;
             return Ok(());
         };
-        if self.0.get_or_insert_with(Instant::now).elapsed() < shoal_proto::cause::ADDRESS_PATIENCE
+        if self.0.get_or_insert_with(Instant::now).elapsed()
+            < shoal_proto::object::cause::ADDRESS_PATIENCE
         {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail};
 use shoal_api_types::Labels;
 use shoal_proto::extension::routes::ROUTE;
-use shoal_proto::route::{Route, parse_host, parse_routes};
+use shoal_proto::network::route::{Route, parse_host, parse_routes};
 
 /// Returns the routes for display. A label that is not valid can only come from dockerd, where it has no effect.
 pub(super) fn of(labels: &Labels) -> Vec<Route> {

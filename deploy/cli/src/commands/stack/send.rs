@@ -15,7 +15,7 @@ use shoal_client::image_name::split_name;
 use shoal_client::is_not_found;
 use shoal_compose::Project;
 use shoal_proto::object::UserRole;
-use shoal_proto::platform::go_architecture;
+use shoal_proto::syntax::platform::go_architecture;
 use shoal_render::{human, output};
 
 use super::deploy::built_services;

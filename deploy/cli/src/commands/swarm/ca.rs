@@ -140,9 +140,9 @@ fn describe(rotation: &RootRotation) -> Option<String> {
 /// The API would take an empty file for an absent flag.
 fn read_pem(path: &str) -> anyhow::Result<String> {
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {path}"))?;
-    let text = shoal_proto::text::decode_unchecked(&bytes);
+    let text = shoal_proto::syntax::text::decode_unchecked(&bytes);
     anyhow::ensure!(text.contains("-----BEGIN "), "{path} is not in PEM format");
-    Ok(shoal_proto::text::mend_pem(&text))
+    Ok(shoal_proto::syntax::text::mend_pem(&text))
 }
 
 /// Replaces the external CAs of a spec, unless there is no flag.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use shoal_engine::image::reference::Reference;
 use shoal_kit::blocking;
 use shoal_proto::error::Failure;
-use shoal_proto::image::{CopyState, ImageReport, KeptImage};
+use shoal_proto::object::image::{CopyState, ImageReport, KeptImage};
 use tokio::time::Instant;
 
 use super::{Assignments, Copies, tag_of};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_engine::image::{ClusterImage, ClusterImageOrigin, Digest};
 use shoal_proto::id::ClusterId;
-use shoal_proto::image::{ImageNeed, ImageRank};
+use shoal_proto::object::image::{ImageNeed, ImageRank};
 use shoal_proto::time::Timestamp;
 use tokio::time::Instant;
 

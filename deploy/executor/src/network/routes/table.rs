@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use shoal_agent::assignments::NetworkView;
+use shoal_proto::assignment::cluster_network::ClusterNetwork;
 use shoal_proto::assignment::{EndpointOwner, EndpointRecord};
-use shoal_proto::cluster_network::ClusterNetwork;
-use shoal_proto::dashboard;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::route::{HOP_PORT, ProxyRecord};
+use shoal_proto::network::route::{HOP_PORT, ProxyRecord};
+use shoal_proto::spec::dashboard;
 use shoal_proxy::{Backend, Place, Service, Table};
 
 fn mesh(view: &NetworkView) -> Option<&ClusterNetwork> {
@@ -113,7 +113,7 @@ pub(super) fn build(
 mod tests {
     use shoal_proto::assignment::NetworkRecord;
     use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-    use shoal_proto::route::{RouteRecord, parse_routes};
+    use shoal_proto::network::route::{RouteRecord, parse_routes};
 
     use super::*;
 

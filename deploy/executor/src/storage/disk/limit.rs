@@ -75,7 +75,7 @@ impl MinFree {
                 .ok()
                 .filter(|percent| *percent <= HIGHEST_PERCENT)
                 .map(Self::Percent),
-            None => shoal_proto::size::bytes(text).map(Self::Bytes),
+            None => shoal_proto::syntax::size::bytes(text).map(Self::Bytes),
         };
         let limit = limit.with_context(|| {
             format!(

@@ -12,8 +12,8 @@ use shoal_manager::ManagerHandle;
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
+use shoal_proto::object::stack::StackService;
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::StackService;
 
 use super::{pin, settle};
 use crate::tags::{self, Found, Scope};

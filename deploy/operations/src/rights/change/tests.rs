@@ -2,16 +2,16 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_manager_core::store::change::Change;
-use shoal_proto::backup::{Location, Target};
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId};
+use shoal_proto::network::route::parse_routes;
+use shoal_proto::object::backup::{Location, Target};
+use shoal_proto::object::rollout::FormerSpec;
+use shoal_proto::object::stack::{Stack, StackRevision, StackService};
 use shoal_proto::object::{Cluster, Network, Service, UserSpec};
-use shoal_proto::rollout::FormerSpec;
-use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
     ConfigReference, Mount, NetworkAttachmentSpec, PortConfig, PublishMode, Retention,
     SecretReference, ServiceMode, TaskSpec,
 };
-use shoal_proto::stack::{Stack, StackRevision, StackService};
 
 use super::*;
 use crate::rights::testing::{

@@ -366,7 +366,8 @@ impl Converter<'_> {
 /// Returns the platform of an image if it is known and needs another machine than `wanted`.
 fn other_platform(image: &Image, wanted: &pb::Platform) -> Option<pb::Platform> {
     let actual = pb::Platform {
-        architecture: shoal_proto::platform::go_architecture(&image.architecture).to_owned(),
+        architecture: shoal_proto::syntax::platform::go_architecture(&image.architecture)
+            .to_owned(),
         os: image.os.clone(),
         variant: image.variant.clone(),
         ..pb::Platform::default()

@@ -1,7 +1,7 @@
 //! `RUN --mount=…`: reads the options of a mount.
 
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 use strum::EnumString;
 
 use super::{SCRATCH, path};
@@ -187,7 +187,7 @@ fn invalid(name: &str, value: Option<&str>, reason: &str) -> Error {
 
 /// Parses a size in bytes, such as `100m` or `1.5GiB`.
 fn bytes(text: &str) -> Option<i64> {
-    shoal_proto::size::bytes(text)?.try_into().ok()
+    shoal_proto::syntax::size::bytes(text)?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
-use shoal_proto::csv;
+use shoal_proto::syntax::{boolean, csv};
 use shoal_proto::time::Timestamp;
 
 use super::platform;

@@ -2,7 +2,7 @@
 
 use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
-use shoal_proto::platform::host_architecture;
+use shoal_proto::syntax::platform::host_architecture;
 
 use crate::Error;
 

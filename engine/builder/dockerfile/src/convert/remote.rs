@@ -1,7 +1,7 @@
 //! Files from outside: repositories and downloads.
 
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use crate::Error;
 use crate::llb::{Files, NONE, Step, file, source};

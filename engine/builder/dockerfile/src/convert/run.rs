@@ -1,8 +1,7 @@
 //! `RUN`: commands, their mounts, and what they may use.
 
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
-use shoal_proto::csv;
+use shoal_proto::syntax::{boolean, csv};
 
 use super::environment::Environment;
 use super::mount::{Mount, MountKind};

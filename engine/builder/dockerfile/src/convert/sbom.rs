@@ -5,7 +5,7 @@
 
 use shoal_buildkit::pb;
 use shoal_image::reference::Reference;
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use super::stage::StageId;
 use super::{Converter, context, platform};

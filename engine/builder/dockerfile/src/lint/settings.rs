@@ -1,6 +1,6 @@
 //! Which checks run: `# check=skip=…;error=true`, or the build argument `BUILDKIT_DOCKERFILE_CHECK`.
 
-use shoal_proto::boolean;
+use shoal_proto::syntax::boolean;
 
 use super::rules::Rule;
 use crate::Error;

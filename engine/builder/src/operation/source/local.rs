@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
-use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::syntax::boolean;
 use tokio::time::Instant;
 
 use crate::operation::{Fetch, Resolved, Source, StepContext};

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::requests::NodeCounts;
-use shoal_proto::route::CertificateRecord;
+use shoal_proto::network::requests::NodeCounts;
+use shoal_proto::network::route::CertificateRecord;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use sha2::{Digest, Sha256};
-use shoal_proto::route::Users;
+use shoal_proto::network::route::Users;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 

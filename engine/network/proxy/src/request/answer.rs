@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, StatusCode, response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use shoal_proto::requests::Outcome;
+use shoal_proto::network::requests::Outcome;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::{CONNECTION, HOST};
 use http::request::Parts;
 use http::{HeaderValue, Request, Uri, Version};
-use shoal_proto::route::{ProxyRecord, Route, parse_routes};
+use shoal_proto::network::route::{ProxyRecord, Route, parse_routes};
 
 use super::decision::{Origin, Reply, authority, decide};
 use super::matching::Sites;

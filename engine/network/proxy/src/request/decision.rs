@@ -7,7 +7,7 @@ use std::ops::Deref;
 use http::header::{HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use shoal_proto::route::{HTTPS_PORT, ProxyRecord, Route};
+use shoal_proto::network::route::{HTTPS_PORT, ProxyRecord, Route};
 
 use super::matching::{Ambiguous, Sites};
 use super::rewrite::FORWARDED_PROTO;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use shoal_proto::id::TaskId;
-use shoal_proto::requests::Outcome;
+use shoal_proto::network::requests::Outcome;
 use tokio::time::{Instant, timeout_at};
 
 use super::decision::Reply;

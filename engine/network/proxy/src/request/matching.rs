@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::ops::Deref;
 
-use shoal_proto::route::{Route, is_below, is_local};
+use shoal_proto::network::route::{Route, is_below, is_local};
 
 /// A map from hosts, of which some are wildcards for one label.
 #[derive(Debug)]

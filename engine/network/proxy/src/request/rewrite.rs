@@ -6,7 +6,7 @@ use http::header::{
 };
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version, request, response};
-use shoal_proto::route::Route;
+use shoal_proto::network::route::Route;
 
 use super::decision::{Origin, authority};
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderMap;
-use shoal_proto::route::ProxyRecord;
+use shoal_proto::network::route::ProxyRecord;
 
 use super::is_trusted;
 

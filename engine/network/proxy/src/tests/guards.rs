@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use shoal_proto::route::{CLOSED_PATH, Gate, Guard, parse_users};
+use shoal_proto::network::route::{CLOSED_PATH, Gate, Guard, parse_users};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Each request and each attempt has one outcome, at its end.
 
-use shoal_proto::requests::{Outcome, Outcomes};
+use shoal_proto::network::requests::{Outcome, Outcomes};
 
 use super::*;
 

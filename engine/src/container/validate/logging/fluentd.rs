@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::{duration, size};
+use shoal_proto::syntax::{duration, size};
 use shoal_runtime::logs::remote::{OUTAGE_BYTES, OutagePolicy};
 
 use super::{Address, Driver, Given, endpoint, invalid, number, retrying, switch, value};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::image::{ImageNames, ImageNeed, ImageRank};
 use shoal_proto::object::Service;
-use shoal_proto::rollout::Outcome;
+use shoal_proto::object::image::{ImageNames, ImageNeed, ImageRank};
+use shoal_proto::object::rollout::Outcome;
 use shoal_proto::spec::{DigestSource, ServiceSpec};
 
 use super::in_use;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::id::{ImageNameId, NodeId};
-use shoal_proto::image::{CopyState, KeptImage};
+use shoal_proto::object::image::{CopyState, KeptImage};
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
 use shoal_proto::time::Timestamp;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{ImageNameId, NodeId};
-use shoal_proto::image::{CopyState, ImageReport, KeptImage, OwnImage};
+use shoal_proto::object::image::{CopyState, ImageReport, KeptImage, OwnImage};
 use shoal_proto::spec::NodeRole;
 
 use super::{holders, in_use};

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::ServiceId;
-use shoal_proto::image::{ImageReport, OwnImage, Tag};
+use shoal_proto::object::image::{ImageReport, OwnImage, Tag};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
 

@@ -1,7 +1,7 @@
 //! Chooses between the latest tag of the managers and the image that a service runs.
 
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::image::ImageDescriptor;
+use shoal_proto::object::image::ImageDescriptor;
 use shoal_proto::spec::DigestSource;
 
 use super::{Deployed, LatestTag, Question, Resolution, TagName, is_denied};

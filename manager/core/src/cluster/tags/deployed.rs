@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::image::ImagePlatform;
-use shoal_proto::object::{NodeState, Service, Task};
+use shoal_proto::object::image::ImagePlatform;
+use shoal_proto::object::{NodeState, Service, Task, TaskState};
 use shoal_proto::spec::DigestSource;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::TagName;

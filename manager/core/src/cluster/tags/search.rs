@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{ImageDescriptor, Tag};
+use shoal_proto::object::image::{ImageDescriptor, Tag};
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::TagOrigin;
 

@@ -1,8 +1,8 @@
 use shoal_proto::control::ControlRequest;
-use shoal_proto::dashboard::SERVICE;
+use shoal_proto::network::route::{Guard, parse_routes};
 use shoal_proto::object::User;
-use shoal_proto::route::{Guard, parse_routes};
 use shoal_proto::spec::ClusterSpec;
+use shoal_proto::spec::dashboard::SERVICE;
 
 use super::*;
 use crate::testing::{World, port, replicated};

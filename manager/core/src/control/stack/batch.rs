@@ -1,8 +1,8 @@
 //! [`Batch`], the changes of a request about a stack.
 
 use shoal_proto::error::Failure;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::Labels;
-use shoal_proto::stack::NAMESPACE_LABEL;
 use shoal_proto::time::Timestamp;
 
 use crate::control::Planned;

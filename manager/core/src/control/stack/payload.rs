@@ -7,9 +7,9 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ConfigId, IdSource, SecretId};
+use shoal_proto::object::stack::VERSION_OF_LABEL;
 use shoal_proto::object::{Config, Secret};
 use shoal_proto::spec::{ConfigSpec, Labels, SecretSpec};
-use shoal_proto::stack::VERSION_OF_LABEL;
 
 use super::batch::{Batch, foreign_name};
 use crate::control::resource;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
+use shoal_proto::object::stack::{StackService, StackSpec};
 use shoal_proto::spec::{ContainerSpec, ServiceSpec};
-use shoal_proto::stack::{StackService, StackSpec};
 
 use super::batch::Batch;
 use crate::store::Store;

@@ -3,11 +3,11 @@ use std::sync::Arc;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::{NetworkId, TaskId};
+use shoal_proto::object::stack::StackService;
 use shoal_proto::spec::{
     ConfigSpec, DnsConfig, FileTarget, HostOptions, SecretReference, SecretSpec, ServiceMode,
     ServiceSpec, TaskSpec,
 };
-use shoal_proto::stack::StackService;
 
 use super::*;
 use crate::testing::{World, attachable, on, overlay, port, replicated, with_task};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::backup::Protection;
+use shoal_proto::object::backup::Protection;
 use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
 use shoal_proto::spec::Cover;
 use shoal_proto::volume::Storage;

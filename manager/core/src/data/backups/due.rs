@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::backup::{Chore, Runs};
 use shoal_proto::extension::backups::BACKUP_SCHEDULE;
 use shoal_proto::object::Volume;
+use shoal_proto::object::backup::{Chore, Runs};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Origin;
 

@@ -1,8 +1,8 @@
 //! Stores what checks, restores and repairs have learned about a repository.
 
-use shoal_proto::backup::check::{Damage, Extent, Finding};
-use shoal_proto::backup::{Chore, Protection, Runs};
 use shoal_proto::object::Cluster;
+use shoal_proto::object::backup::check::{Damage, Extent, Finding};
+use shoal_proto::object::backup::{Chore, Protection, Runs};
 use shoal_proto::time::Timestamp;
 
 use super::records::{self, shortened};

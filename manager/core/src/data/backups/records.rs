@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_proto::backup::{Chore, FailedRuns, Protection, RunNote, Runs};
+use shoal_proto::object::backup::{Chore, FailedRuns, Protection, RunNote, Runs};
 use shoal_proto::spec::Cover;
 use shoal_proto::time::Timestamp;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use shoal_proto::backup::check::Damage;
-use shoal_proto::backup::{Chore, Runs};
 use shoal_proto::flaw::Flaw;
+use shoal_proto::object::backup::check::Damage;
+use shoal_proto::object::backup::{Chore, Runs};
 use shoal_proto::object::{Service, Volume, VolumeUser};
 use shoal_proto::time::Timestamp;
 

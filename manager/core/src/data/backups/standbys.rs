@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::backup::Chore;
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::object::backup::Chore;
 use shoal_proto::object::{Node, StandbyCopy, Volume};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;

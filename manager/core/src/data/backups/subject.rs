@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::backup::check::{Checks, Extent, PARTS};
-use shoal_proto::backup::{Chore, Contents, Runs, Target};
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::{Service, Task, Usage, Volume};
+use shoal_proto::object::backup::check::{Checks, Extent, PARTS};
+use shoal_proto::object::backup::{Chore, Contents, Runs, Target};
+use shoal_proto::object::{Service, Task, TaskState, Usage, Volume};
 use shoal_proto::spec::BackupSpec;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::Storage;
 
 use super::soundness::is_in;

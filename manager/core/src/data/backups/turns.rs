@@ -1,6 +1,6 @@
 //! Chooses the runs that begin beside the running ones.
 
-use shoal_proto::backup::Chore;
+use shoal_proto::object::backup::Chore;
 use shoal_proto::time::Timestamp;
 
 use super::due::{next_run, wanted};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::object::stack::{NAMESPACE_LABEL, StepPhase};
 use shoal_proto::object::{Service, Standing, Task, Volume};
 use shoal_proto::spec::{Placement, VolumeAffinity};
-use shoal_proto::stack::{NAMESPACE_LABEL, StepPhase};
 use shoal_proto::volume::Storage;
 
 use crate::scheduler::{Arrival, Targets};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::rollout::{Move, MoveReason};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::rollout::{Move, MoveReason};
 
 use super::Mover;
 use crate::services::rollout::Turns;

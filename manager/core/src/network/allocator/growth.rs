@@ -6,8 +6,8 @@
 //! never grows by itself if a user has chosen its addresses.
 
 use ipnet::Ipv4Net;
+use shoal_proto::network::subnets::{Subnet, Subnets, longest_ipv6_prefix};
 use shoal_proto::object::{Network, Node};
-use shoal_proto::subnets::{Subnet, Subnets, longest_ipv6_prefix};
 
 use super::{MAX_SUBNETS, is_managed, list_subnets, pool, usable_ranges};
 use crate::network::hosts;

@@ -1,11 +1,11 @@
 //! Allocates the IPv6 subnets of networks. The addresses in them need no allocation (see
-//! [`shoal_proto::subnets`]).
+//! [`shoal_proto::network::subnets`]).
 
 use std::collections::BTreeSet;
 
 use ipnet::Ipv6Net;
+use shoal_proto::network::subnets::overlap;
 use shoal_proto::object::Network;
-use shoal_proto::subnets::overlap;
 
 use crate::store::Store;
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::network::subnets::Subnet;
 use shoal_proto::object::{Network, NetworkAllocation};
 use shoal_proto::spec::IpamConfig;
-use shoal_proto::subnets::Subnet;
 
 use super::{FIRST_VNI, LAST_VNI, allocate_address, find_subnet, ipv6, is_managed, overlapping};
 use crate::network::hosts;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
+use shoal_proto::network::subnets::Subnets;
 use shoal_proto::object::Network;
 use shoal_proto::spec::AddressPools;
-use shoal_proto::subnets::Subnets;
 
 use crate::network::hosts;
 use crate::store::Store;

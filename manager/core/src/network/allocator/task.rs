@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::cause::Cause;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::object::{NetworkAttachment, Service, Task, TaskStatus};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{NetworkAttachment, Service, Task, TaskState, TaskStatus};
 use shoal_proto::time::Timestamp;
 
 use super::{Reclaim, allocate_address, is_managed, service, uses_ingress};

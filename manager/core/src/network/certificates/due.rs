@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_proto::certificate::Certificate;
+use shoal_proto::object::certificate::Certificate;
 use shoal_proto::time::Timestamp;
 
 use super::limits::{Budget, WEEK};

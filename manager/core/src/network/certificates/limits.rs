@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::certificate::Certificate;
-use shoal_proto::route::AcmeSpec;
+use shoal_proto::network::route::AcmeSpec;
+use shoal_proto::object::certificate::Certificate;
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;

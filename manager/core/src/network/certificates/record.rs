@@ -3,7 +3,7 @@
 use std::hash::Hasher;
 use std::time::Duration;
 
-use shoal_proto::certificate::{Certificate, Issued, Setback, Tally};
+use shoal_proto::object::certificate::{Certificate, Issued, Setback, Tally};
 use shoal_proto::time::Timestamp;
 use siphasher::sip::SipHasher;
 

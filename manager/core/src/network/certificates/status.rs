@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::certificate::Setback;
-use shoal_proto::route::{AcmeSpec, Route, is_local};
+use shoal_proto::network::route::{AcmeSpec, Route, is_local};
+use shoal_proto::object::certificate::Setback;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 use strum::IntoStaticStr;

@@ -3,14 +3,14 @@ mod property;
 
 use std::time::Duration;
 
-use shoal_proto::certificate::{
-    Account, Certificate, CertificateRequest, Issued, Order, RouteKeys, Setback,
-};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
+use shoal_proto::network::route::{AcmeSpec, KeyPair, Private, parse_routes};
+use shoal_proto::object::certificate::{
+    Account, Certificate, CertificateRequest, Issued, Order, RouteKeys, Setback,
+};
 use shoal_proto::object::{Cluster, Recovery, Service};
-use shoal_proto::route::{AcmeSpec, KeyPair, Private, parse_routes};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 

@@ -1,7 +1,7 @@
 //! The reasons why a host that needs a certificate gets no order now.
 
-use shoal_proto::certificate::{Account, Certificate, Setback};
 use shoal_proto::error::Failure;
+use shoal_proto::object::certificate::{Account, Certificate, Setback};
 use shoal_proto::time::Timestamp;
 
 use super::limits::{ORDERS_OF_HOST, next_order_at};

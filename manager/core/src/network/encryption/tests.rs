@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::control::ControlRequest;
-use shoal_proto::encryption::{DEFAULT_PORT, OPTION};
-use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::network::encryption::{DEFAULT_PORT, OPTION};
+use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::spec::{PortConfig, ServiceSpec};
 
 use super::*;

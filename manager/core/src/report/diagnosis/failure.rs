@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::cause::Cause;
-use shoal_proto::object::Task;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::RestartCondition;
-use shoal_proto::task_state::TaskState;
 
 use super::{Case, Finding, Kind};
 use crate::scheduler::bytes;

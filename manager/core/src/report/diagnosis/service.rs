@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::object::rollout::Hold;
 use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus, Volume};
-use shoal_proto::rollout::Hold;
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};

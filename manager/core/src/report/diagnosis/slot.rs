@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::cause::Cause;
-use shoal_proto::object::Task;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 
 use super::{Case, Finding, Kind, Severity, failure};
 use crate::cluster::privileges;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::job::RunState;
-use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::rollout::Hold;
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::rollout::Hold;
+use shoal_proto::object::{Service, Task, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Condition, Health, TaskHealth, Urgency, tasks};

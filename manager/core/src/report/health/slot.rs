@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::time::Timestamp;
 
 use crate::slot::Lineage;

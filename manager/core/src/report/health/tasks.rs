@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::cause::Cause;
-use shoal_proto::object::{Service, Slot, Task, UpdateState};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{Service, Slot, Task, TaskState, UpdateState};
 use shoal_proto::time::Timestamp;
 
 use super::TaskCounts;

@@ -1,6 +1,6 @@
 //! The incidents of a host's certificate.
 
-use shoal_proto::certificate::Certificate;
+use shoal_proto::object::certificate::Certificate;
 
 use super::Incident;
 use crate::store::change::Object;

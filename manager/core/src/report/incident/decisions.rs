@@ -1,7 +1,7 @@
 //! The decisions that have followed from the load of a service.
 
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{Hold, Verdict};
+use shoal_proto::object::rollout::{Hold, Verdict};
 
 use super::Incident;
 

@@ -1,6 +1,6 @@
 //! The creation, the updates and the removal of the objects that users name.
 
-use shoal_proto::job::RunState;
+use shoal_proto::object::job::RunState;
 use shoal_proto::object::{NodeState, UpdateState};
 use shoal_proto::spec::{Availability, NodeRole, ServiceMode};
 
@@ -23,7 +23,7 @@ pub enum Fact<'a> {
     JobIteration(u64),
     JobState(Option<RunState>),
     /// The IPv4 subnets of an overlay network.
-    Subnets(Option<shoal_proto::subnets::Subnets<'a>>),
+    Subnets(Option<shoal_proto::network::subnets::Subnets<'a>>),
 }
 
 pub(super) fn incidents(change: &Event) -> Vec<Incident<'_>> {

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::problem::{Problem, ProblemRecord, ProblemRequest};
-use shoal_proto::receiver::Entry;
+use shoal_proto::object::problem::receiver::Entry;
+use shoal_proto::object::problem::{Problem, ProblemRecord, ProblemRequest};
 use shoal_proto::time::Timestamp;
 
 use super::receivers;

@@ -8,11 +8,13 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::backup::Hidden;
 use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
-use shoal_proto::problem::Kind;
-use shoal_proto::receiver::{Entry, Form, Message, Outage, Receiver, ReceiverRequest, Refusal};
+use shoal_proto::object::backup::Hidden;
+use shoal_proto::object::problem::Kind;
+use shoal_proto::object::problem::receiver::{
+    Entry, Form, Message, Outage, Receiver, ReceiverRequest, Refusal,
+};
 use shoal_proto::time::Timestamp;
 
 use super::{LONGEST_NAME, is_name};

@@ -3,8 +3,8 @@
 mod messages;
 
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::*;
 use crate::network::certificates::{State, Status};

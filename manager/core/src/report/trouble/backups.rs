@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::backup::{Chore, Protection, Runs};
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::backup::{Chore, Protection, Runs};
 use shoal_proto::object::{Service, Volume};
 use shoal_proto::volume::Storage;
 

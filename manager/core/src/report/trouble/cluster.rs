@@ -1,7 +1,7 @@
 //! Finds the troubles of the raft group, of networks and of receivers.
 
 use shoal_proto::object::Network;
-use shoal_proto::receiver::Receiver;
+use shoal_proto::object::problem::receiver::Receiver;
 
 use super::nodes::Voter;
 use super::{Kind, Trouble};

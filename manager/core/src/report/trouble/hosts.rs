@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::ailment::Ailments;
-use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Node;
+use shoal_proto::object::ailment::Ailments;
+use shoal_proto::object::host_network::{HostNetwork, PathFault};
 
 use super::{Kind, Trouble, nodes};
 use crate::network::encryption;

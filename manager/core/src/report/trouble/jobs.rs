@@ -4,7 +4,7 @@
 //! The planner reads all tasks of a job anyway, and stores failures and overlapped times as facts. So a trouble
 //! outlasts the history of tasks and runs, and the check of a healthy job reads no task.
 
-use shoal_proto::job::RunState;
+use shoal_proto::object::job::RunState;
 use shoal_proto::object::{Service, Slot};
 
 use super::services::about;

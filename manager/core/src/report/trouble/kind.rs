@@ -2,7 +2,7 @@
 //!
 //! The comment of a kind is its text in the manual; `SHOAL_BLESS=1` lets a test write the table there.
 
-use shoal_proto::problem;
+use shoal_proto::object::problem;
 
 use crate::report::diagnosis::Kind as Why;
 use crate::report::doctor::Check;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::cause::Cause;
+use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{Service, UpdateState};
 use shoal_proto::time::Timestamp;
 

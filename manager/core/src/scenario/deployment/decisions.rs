@@ -1,8 +1,8 @@
 //! Deployments of services whose load decides.
 
-use shoal_proto::autoscale::Bounds;
-use shoal_proto::route::parse_routes;
+use shoal_proto::network::route::parse_routes;
 use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::autoscale::Bounds;
 
 use super::Shop;
 use crate::control::stack::preview;

@@ -2,8 +2,8 @@
 
 use shoal_proto::control::{ControlResponse, EndedTask};
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::{RegistryAuth, RestartCondition, RestartPolicy, ServiceMode, TaskSpec};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::*;
 use crate::testing::{global, port, with_task};

@@ -1,8 +1,8 @@
 //! Other commands during and after a deployment.
 
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{FileTarget, SecretReference, SecretSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::*;
 use crate::reconcile::Dirty;

@@ -1,7 +1,7 @@
 //! The order of services, and the occasions on which they start again.
 
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{RegistryAuth, ServiceMode};
-use shoal_proto::task_state::TaskState;
 
 use super::*;
 use crate::testing::port;
@@ -156,7 +156,7 @@ fn impossible_dependencies_are_refused() {
 
 #[test]
 fn the_plan_warns_that_a_renamed_service_interrupts_its_route() {
-    let routes = shoal_proto::route::parse_routes("http://shop.test:80").unwrap();
+    let routes = shoal_proto::network::route::parse_routes("http://shop.test:80").unwrap();
     let mut shop = Shop::new();
     shop.spec("app").routes.clone_from(&routes);
     shop.deploy();

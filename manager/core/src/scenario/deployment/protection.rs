@@ -1,9 +1,9 @@
 //! Deployments that touch the data of a service, or its protection.
 
-use shoal_proto::backup::BackupRequest;
 use shoal_proto::control::ControlResponse;
 use shoal_proto::extension::Extended;
 use shoal_proto::extension::backups::VOLUME_COPIES;
+use shoal_proto::object::backup::BackupRequest;
 use shoal_proto::spec::{Mount, MountKind};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::TaskState;
 
 use super::*;
 use crate::dispatch;

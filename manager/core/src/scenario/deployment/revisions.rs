@@ -3,9 +3,9 @@
 use shoal_proto::codec;
 use shoal_proto::control::ControlResponse;
 use shoal_proto::id::NetworkId;
-use shoal_proto::image::ImageRank;
+use shoal_proto::object::image::ImageRank;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::{Availability, Mount, MountKind};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::*;
 use crate::cluster::images::in_use;

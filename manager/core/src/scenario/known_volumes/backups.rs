@@ -5,9 +5,9 @@ mod soundness;
 
 use std::time::Duration;
 
-use shoal_proto::backup::{BackupRequest, Hidden, Location, PasswordStep, RunNote, Target};
 use shoal_proto::id::VolumeId;
 use shoal_proto::object::ManagerMember;
+use shoal_proto::object::backup::{BackupRequest, Hidden, Location, PasswordStep, RunNote, Target};
 use shoal_proto::spec::Retention;
 use shoal_proto::time::Timestamp;
 

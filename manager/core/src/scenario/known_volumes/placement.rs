@@ -1,7 +1,7 @@
 //! Placement follows the volume.
 
 use shoal_proto::control::{ControlResponse, StackRequest};
-use shoal_proto::stack::{Dependency, StackService};
+use shoal_proto::object::stack::{Dependency, StackService};
 
 use super::*;
 use crate::store::migrate::raise;

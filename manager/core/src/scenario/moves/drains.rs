@@ -1,8 +1,7 @@
 use std::time::Duration;
 
-use shoal_proto::object::{Cluster, MovePhase};
+use shoal_proto::object::{Cluster, MovePhase, TaskState};
 use shoal_proto::spec::{Availability, ServiceMode, UpdateConfig, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 
 use super::{PHASES, Site, mounting, never_restart, node, prefer};
 use crate::data::mover::drain_outlook;

@@ -1,6 +1,5 @@
-use shoal_proto::object::MovePhase;
+use shoal_proto::object::{MovePhase, TaskState};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 
 use super::{Site, constrain, mounting, node, reserve};
 use crate::data::mover::group_of;

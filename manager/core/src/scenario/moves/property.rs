@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 use shoal_proto::control::ControlRequest;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{Availability, FailureAction, UpdateConfig, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::volume::CopyState;
 
 use super::{Site, constrain, mounting, node};

@@ -1,7 +1,7 @@
 //! Moves that a deployment causes.
 
 use shoal_proto::control::StackRequest;
-use shoal_proto::stack::{Dependency, StackService, StackState};
+use shoal_proto::object::stack::{Dependency, StackService, StackState};
 
 use super::*;
 

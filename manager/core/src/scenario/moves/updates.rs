@@ -1,6 +1,6 @@
 use shoal_proto::control::ControlRequest;
 use shoal_proto::object::MovePhase;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{UpdateConfig, UpdateOrder};
 
 use super::{PHASES, Site, constrain, node, prefer};

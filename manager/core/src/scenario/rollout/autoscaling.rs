@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use shoal_proto::autoscale::{Autoscale, Bounds, Step, Target};
 use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::network::route::parse_routes;
 use shoal_proto::object::Cluster;
-use shoal_proto::rollout::Steering;
-use shoal_proto::route::parse_routes;
+use shoal_proto::object::rollout::Steering;
+use shoal_proto::spec::autoscale::{Autoscale, Bounds, Step, Target};
 use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, UpdateOrder};
 
 use super::{Web, spec};

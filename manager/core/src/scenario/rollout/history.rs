@@ -1,7 +1,7 @@
 //! The history of a service, and rollbacks into it.
 
-use shoal_proto::image::ImageRank;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::image::ImageRank;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{FailureAction, UpdateOrder};
 
 use super::{Web, spec};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::TaskState;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{
     Availability, FailureAction, Mount, MountKind, ServiceMode, ServiceSpec, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
 use crate::testing::{Fate, image, on, overlay};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use shoal_proto::rollout::{Rebalance, Steering};
+use shoal_proto::object::TaskState;
+use shoal_proto::object::rollout::{Rebalance, Steering};
 use shoal_proto::spec::{Availability, Mount, MountKind, UpdateOrder, VolumeAffinity};
-use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
 use crate::testing::with_task;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use shoal_proto::extension::REBALANCE;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::LEVEL;
-use shoal_proto::object::{Cluster, Task};
-use shoal_proto::rollout::Steering;
+use shoal_proto::object::rollout::Steering;
+use shoal_proto::object::{Cluster, Task, TaskState};
 use shoal_proto::spec::{
     Availability, Mount, MountKind, RestartCondition, RestartPolicy, ServiceSpec, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
 use crate::services::crowding::Crowding;

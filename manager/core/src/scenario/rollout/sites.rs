@@ -1,9 +1,9 @@
 //! Sites whose requests fail, and the updates that are blamed for it.
 
-use shoal_proto::problem::{Kind, Problem};
-use shoal_proto::requests::Outcome;
-use shoal_proto::rollout::Steering;
-use shoal_proto::route::parse_routes;
+use shoal_proto::network::requests::Outcome;
+use shoal_proto::network::route::parse_routes;
+use shoal_proto::object::problem::{Kind, Problem};
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{ServiceSpec, UpdateOrder};
 
 use super::{Web, spec};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{
     FailureAction, Mount, MountKind, PublishMode, ServiceMode, ServiceSpec, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::{Web, spec};
 use crate::testing::{Fate, World, image, port};

@@ -1,8 +1,8 @@
 //! Canaries that their requests promote or roll back.
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::rollout::{Judgement, Outcome, Steering, Verdict};
-use shoal_proto::route::parse_routes;
+use shoal_proto::network::route::parse_routes;
+use shoal_proto::object::rollout::{Judgement, Outcome, Steering, Verdict};
 use shoal_proto::spec::{ServiceMode, UpdateOrder};
 
 use super::{ORDERS, Web, spec};
@@ -93,7 +93,7 @@ fn a_good_canary_is_promoted_and_a_bad_one_is_rolled_back() {
 
 #[test]
 fn a_canary_that_hangs_or_lacks_its_pages_is_rolled_back_with_that_reason() {
-    use shoal_proto::requests::Outcome::{Abandoned, ClientError};
+    use shoal_proto::network::requests::Outcome::{Abandoned, ClientError};
 
     for (fault, reason) in [
         (

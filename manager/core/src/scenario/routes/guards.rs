@@ -1,6 +1,6 @@
 //! The options `allow` and `password`, and the wait for a starting task.
 
-use shoal_proto::route::CLOSED_PATH;
+use shoal_proto::network::route::CLOSED_PATH;
 
 use super::*;
 use crate::control::{Context, plan_request, route_guards};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{FailureAction, UpdateConfig, UpdateOrder};
-use shoal_proto::task_state::TaskState;
 
 use super::{config, started};
 use crate::testing::{Fate, image};

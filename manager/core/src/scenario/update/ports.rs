@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::select;
 use shoal_proto::id::ServiceId;
+use shoal_proto::object::TaskState;
 use shoal_proto::spec::{
     Availability, FailureAction, PortConfig, PublishMode, UpdateConfig, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::{config, with};
 use crate::testing::{Fate, World, image, port};

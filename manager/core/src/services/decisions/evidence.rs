@@ -7,8 +7,8 @@
 //! A rate is a share of the attempts that have begun. Among those that have ended, a new task would have only the
 //! quick ones, and would look bad beside old tasks whose long polls and streams come to their good ends.
 
-use shoal_proto::requests::{Outcome, Outcomes};
-use shoal_proto::rollout::{Comparison, Verdict};
+use shoal_proto::network::requests::{Outcome, Outcomes};
+use shoal_proto::object::rollout::{Comparison, Verdict};
 use strum::IntoEnumIterator;
 
 use super::verdict::{
@@ -125,8 +125,10 @@ impl Evidence {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::requests::Outcome::{Abandoned, BrokenOff, ClientError, ServerError, Success};
-    use shoal_proto::rollout::Verdict::{Promote, RollBack, Wait};
+    use shoal_proto::network::requests::Outcome::{
+        Abandoned, BrokenOff, ClientError, ServerError, Success,
+    };
+    use shoal_proto::object::rollout::Verdict::{Promote, RollBack, Wait};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use shoal_proto::rollout::Comparison;
+use shoal_proto::object::rollout::Comparison;
 
 /// Returns the chance that the canaries get at least their share of all errors, if both versions are equally good.
 /// Returns 1 unless the canaries have the higher rate of errors.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::requests::{Counts, NodeCounts, Outcomes, ServiceCounts};
+use shoal_proto::network::requests::{Counts, NodeCounts, Outcomes, ServiceCounts};
 
 #[derive(Debug, Default)]
 pub(super) struct Meter {

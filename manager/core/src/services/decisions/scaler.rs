@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::autoscale::{Step, Target};
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Task};
+use shoal_proto::spec::autoscale::{Step, Target};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 

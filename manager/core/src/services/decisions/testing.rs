@@ -1,7 +1,7 @@
 //! Seeded chance and short forms for the tests of decisions.
 
-use shoal_proto::requests::{Outcome, Outcomes};
-use shoal_proto::rollout::Comparison;
+use shoal_proto::network::requests::{Outcome, Outcomes};
+use shoal_proto::object::rollout::Comparison;
 
 /// The chances of outcomes. The other requests succeed.
 pub(crate) type Mix = [(Outcome, f64)];

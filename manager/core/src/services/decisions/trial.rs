@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{Hold, Judgement, Verdict};
+use shoal_proto::object::rollout::{Hold, Judgement, Verdict};
 use shoal_proto::time::Timestamp;
 
 use super::Answers;
@@ -174,7 +174,7 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::requests::{Outcome, Outcomes};
+    use shoal_proto::network::requests::{Outcome, Outcomes};
 
     use super::super::testing::{Dice, Mix};
     use super::*;

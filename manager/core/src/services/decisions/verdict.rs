@@ -6,8 +6,8 @@
 //! with the old tasks, and both verdicts need evidence. Each look at the figures is another chance of a wrong
 //! rollback, so the next look waits for twice as many requests.
 
-use shoal_proto::requests::Outcome;
-use shoal_proto::rollout::{Comparison, Verdict};
+use shoal_proto::network::requests::Outcome;
+use shoal_proto::object::rollout::{Comparison, Verdict};
 
 use super::fisher;
 

@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use shoal_proto::network::requests::{Outcome, Outcomes, SiteFailure};
 use shoal_proto::object::Service;
-use shoal_proto::requests::{Outcome, Outcomes, SiteFailure};
 use shoal_proto::time::Timestamp;
 
 use super::meter::Meter;
@@ -189,7 +189,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::requests::Outcome::{
+    use shoal_proto::network::requests::Outcome::{
         Abandoned, BrokenOff, ClientError, Refused, ServerError, Success,
     };
 

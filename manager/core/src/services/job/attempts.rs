@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::job::Run;
-use shoal_proto::object::{Node, NodeState, Service, Task};
+use shoal_proto::object::job::Run;
+use shoal_proto::object::{Node, NodeState, Service, Task, TaskState};
 use shoal_proto::spec::Availability;
-use shoal_proto::task_state::TaskState;
 
 use crate::slot::Eligible;
 use crate::slot::restart::may_run;

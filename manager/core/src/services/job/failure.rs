@@ -1,7 +1,7 @@
 //! Remembers the last failure of a job until a run completes.
 
-use shoal_proto::job::{JobFailure, Run, RunState};
 use shoal_proto::object::Slot;
+use shoal_proto::object::job::{JobFailure, Run, RunState};
 
 use crate::store::Store;
 

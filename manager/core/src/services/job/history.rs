@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::object::{Service, Slot, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 
 use super::attempts::decisive;
 use crate::slot::Slots;

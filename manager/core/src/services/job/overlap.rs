@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::job::{JobFailure, JobStatus, RunState};
 use shoal_proto::object::Service;
+use shoal_proto::object::job::{JobFailure, JobStatus, RunState};
 use shoal_proto::spec::Overlap;
 use shoal_proto::time::Timestamp;
 

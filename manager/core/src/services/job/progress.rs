@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::job::{JobFailure, Run};
+use shoal_proto::object::job::{JobFailure, Run};
 use shoal_proto::object::{Service, Slot, Task};
 
 use super::attempts::{Outcome, decisive, is_attempt, is_away, takes_new_nodes, takes_part};

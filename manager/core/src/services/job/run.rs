@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::job::{Run, RunState};
 use shoal_proto::object::Service;
+use shoal_proto::object::job::{Run, RunState};
 use shoal_proto::spec::{Overlap, ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 

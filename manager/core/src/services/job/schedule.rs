@@ -5,8 +5,8 @@
 //! then stop the job for a year. So the store has the spans of the times that have come, and all other times fire.
 
 use shoal_proto::error::Failure;
-use shoal_proto::job::ScheduleStatus;
 use shoal_proto::object::Service;
+use shoal_proto::object::job::ScheduleStatus;
 use shoal_proto::spec::Missed;
 use shoal_proto::time::Timestamp;
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 
 use super::Progress;
 use super::attempts::{Outcome, decisive, is_away, may_be_running, takes_part};

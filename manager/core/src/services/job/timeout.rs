@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use shoal_proto::duration;
-use shoal_proto::job::{Run, RunState};
 use shoal_proto::object::Service;
+use shoal_proto::object::job::{Run, RunState};
+use shoal_proto::syntax::duration;
 use shoal_proto::time::Timestamp;
 
 use super::Progress;

@@ -4,9 +4,8 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, Service, Slot, Task};
+use shoal_proto::object::{Node, Service, Slot, Task, TaskState};
 use shoal_proto::spec::{Availability, TaskSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::is_going_back;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Slot, Task};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Slot, Task, TaskState};
 
 use crate::scheduler::spread_value;
 use crate::services::update;

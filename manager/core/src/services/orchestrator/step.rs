@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::MoveReason;
+use shoal_proto::object::rollout::MoveReason;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::UpdateOrder;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::services::update;

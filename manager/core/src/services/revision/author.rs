@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::note::{MANAGERS, Note};
+use shoal_proto::object::rollout::Revision;
+use shoal_proto::object::rollout::note::{MANAGERS, Note};
 use shoal_proto::object::{Cluster, Service, UserRole};
-use shoal_proto::rollout::Revision;
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;
@@ -81,8 +81,8 @@ fn revision_number(service: &Service) -> u64 {
 #[cfg(test)]
 mod tests {
     use shoal_proto::control::{ControlRequest, StackRequest};
+    use shoal_proto::object::stack::StackService;
     use shoal_proto::spec::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig};
-    use shoal_proto::stack::StackService;
 
     use super::*;
     use crate::control::{Context, plan_request};

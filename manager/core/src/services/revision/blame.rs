@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{Outcome, Revision};
+use shoal_proto::object::rollout::{Outcome, Revision};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 

@@ -1,7 +1,7 @@
 //! The number of replicas with which a service that scales itself gets another spec.
 
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::scaled_like;
 use crate::slot::direction::changes_tasks;

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use shoal_proto::codec;
-use shoal_proto::job::RunState;
-use shoal_proto::note::Note;
-use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::{Comparison, FormerSpec, Outcome, Revision};
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::rollout::note::Note;
+use shoal_proto::object::rollout::{Comparison, FormerSpec, Outcome, Revision};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{Difference, blame};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{Outcome, ProvenSpec};
+use shoal_proto::object::rollout::{Outcome, ProvenSpec};
 use shoal_proto::time::Timestamp;
 
 use super::history::{judged, works};

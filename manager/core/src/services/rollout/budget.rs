@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::UpdateOrder;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::moves;

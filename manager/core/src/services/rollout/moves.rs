@@ -6,10 +6,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::{Move, MoveReason};
+use shoal_proto::object::rollout::{Move, MoveReason};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::UpdateOrder;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::services::update;

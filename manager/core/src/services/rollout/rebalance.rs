@@ -15,10 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Service, Task};
-use shoal_proto::rollout::{MoveReason, Rebalance};
+use shoal_proto::object::rollout::{MoveReason, Rebalance};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::{MountKind, ServiceMode, UpdateOrder, VolumeAffinity, is_on_own_disk};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::budget::Budget;

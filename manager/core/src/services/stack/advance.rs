@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::IdSource;
-use shoal_proto::object::Service;
-use shoal_proto::stack::{Condition, Stack, StackService, StackState, Step, StepPhase};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::stack::{Condition, Stack, StackService, StackState, Step, StepPhase};
+use shoal_proto::object::{Service, TaskState};
 use shoal_proto::time::Timestamp;
 
 use super::difference::{Action, adapted, difference, has_same_tasks};

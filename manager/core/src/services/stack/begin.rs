@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
+use shoal_proto::object::stack::{Stack, StackRevision, StackService, StackSpec, StackState, Step};
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState, Step};
 use shoal_proto::time::Timestamp;
 
 use super::advance::is_at_work;

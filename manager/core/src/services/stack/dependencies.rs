@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
+use shoal_proto::object::stack::{Condition, Dependency, StackRevision, StackService, StackSpec};
 use shoal_proto::spec::{RestartCondition, RestartPolicy, ServiceMode, ServiceSpec};
-use shoal_proto::stack::{Condition, Dependency, StackRevision, StackService, StackSpec};
 
 /// Returns the services that a revision deploys, each after its dependencies. Leaves out those that wait in a circle.
 pub(super) fn ordered(revision: &StackRevision) -> Vec<&StackService> {

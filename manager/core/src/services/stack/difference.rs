@@ -6,11 +6,11 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups;
 use shoal_proto::id::{IdSource, ServiceId};
-use shoal_proto::job::RunState;
 use shoal_proto::object::Service;
-use shoal_proto::rollout::{FormerSpec, Revision};
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::rollout::{FormerSpec, Revision};
+use shoal_proto::object::stack::{NAMESPACE_LABEL, Stack, StackService};
 use shoal_proto::spec::{ServiceMode, ServiceSpec, TaskSpec};
-use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackService};
 use shoal_proto::time::Timestamp;
 
 use super::dependencies::runs_once;

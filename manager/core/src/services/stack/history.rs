@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
-use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState};
+use shoal_proto::object::stack::{Stack, StackRevision, StackService, StackSpec, StackState};
 use shoal_proto::time::Timestamp;
 
 use super::difference::{adapted, has_same_tasks};

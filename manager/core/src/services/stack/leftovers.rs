@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::object::Network;
+use shoal_proto::object::stack::{Stack, StackSpec, VERSION_OF_LABEL};
 use shoal_proto::spec::{Labels, ServiceSpec};
-use shoal_proto::stack::{Stack, StackSpec, VERSION_OF_LABEL};
 
 use super::Action;
 use crate::services::validate;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::stack::{Condition, Stack, StackService, StepPhase};
+use shoal_proto::object::stack::{Condition, Stack, StackService, StepPhase};
 use shoal_proto::time::Timestamp;
 
 use super::advance::{awaited_stage, is_at_work};

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use shoal_proto::cause::{ADDRESS_PATIENCE, Cause};
-use shoal_proto::job::RunState;
-use shoal_proto::object::{Service, Task, UpdateState};
+use shoal_proto::object::cause::{ADDRESS_PATIENCE, Cause};
+use shoal_proto::object::job::RunState;
+use shoal_proto::object::stack::{Stack, Step};
+use shoal_proto::object::{Service, Task, TaskState, UpdateState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::stack::{Stack, Step};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::services::job;

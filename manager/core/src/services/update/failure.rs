@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::cause::Cause;
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::{RestartCondition, TaskSpec, UpdateConfig};
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{config, is_of_update, is_running};

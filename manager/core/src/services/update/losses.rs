@@ -14,8 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Service, Task, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::time::Timestamp;
 
 use super::failure::{deadline, probation};

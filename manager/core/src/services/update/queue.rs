@@ -10,9 +10,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::ServiceMode;
-use shoal_proto::task_state::TaskState;
 
 use super::{Phase, SlotState, config, is_advancing, is_of_update};
 use crate::slot::direction::{canaries, is_going_back};

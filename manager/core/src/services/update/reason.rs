@@ -1,7 +1,6 @@
 //! The reason why an update has failed, as text for users.
 
-use shoal_proto::object::Task;
-use shoal_proto::task_state::TaskState;
+use shoal_proto::object::{Task, TaskState};
 
 use crate::store::Store;
 use crate::store::fate::has_ended_by_itself;

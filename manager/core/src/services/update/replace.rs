@@ -9,11 +9,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::cause::Cause;
 use shoal_proto::id::{ServiceId, TaskId};
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::{Service, Task, TaskState};
 use shoal_proto::spec::UpdateOrder;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::is_running;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use shoal_proto::object::rollout::Hold;
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::rollout::Hold;
 use shoal_proto::spec::FailureAction;
 use shoal_proto::time::Timestamp;
 

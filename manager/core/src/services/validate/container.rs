@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
+use shoal_proto::object::template;
 use shoal_proto::spec::{ContainerSpec, FileTarget, Healthcheck, Labels, Mount, MountKind, Ulimit};
-use shoal_proto::template;
 
 use crate::store::Store;
 

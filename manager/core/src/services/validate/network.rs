@@ -4,10 +4,10 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::host_network::VXLAN_BYTES;
+use shoal_proto::network::subnets::SMALLEST_IPV6_MTU;
 use shoal_proto::object::Network;
+use shoal_proto::object::host_network::VXLAN_BYTES;
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
-use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
 use super::{dns_name, size, subnets};
 use crate::network::allocator;
@@ -57,7 +57,8 @@ pub fn added_subnet(
     };
     ipam(&config, store)?;
 
-    if allocator::allocated_subnets(network).any(|own| shoal_proto::subnets::overlap(&own, &subnet))
+    if allocator::allocated_subnets(network)
+        .any(|own| shoal_proto::network::subnets::overlap(&own, &subnet))
     {
         return Err(overlap(subnet.into(), network));
     }
@@ -114,7 +115,7 @@ fn options(spec: &NetworkSpec) -> Result<(), Failure> {
                     )));
                 }
             }
-            shoal_proto::encryption::OPTION => {}
+            shoal_proto::network::encryption::OPTION => {}
             _ => {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,

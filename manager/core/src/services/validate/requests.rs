@@ -1,9 +1,9 @@
 //! Validates the settings by which the load decides: automatic promotion and autoscaling.
 
-use shoal_proto::autoscale::Target;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET, ROUTE, UPDATE_PROMOTE};
+use shoal_proto::spec::autoscale::Target;
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), Failure> {

@@ -2,10 +2,10 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{ROUTE_NODES, ROUTE_SHARED_HOSTS};
+use shoal_proto::network::route::{Route, RoutingSpec, is_within, parse_users};
 use shoal_proto::object::Service;
-use shoal_proto::route::{Route, RoutingSpec, is_within, parse_users};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::network::routes::secret_named;
 use crate::store::Store;

@@ -2,8 +2,8 @@
 
 use ipnet::Ipv4Net;
 use shoal_proto::error::Failure;
+use shoal_proto::network::subnets::longest_ipv6_prefix;
 use shoal_proto::spec::NetworkSpec;
-use shoal_proto::subnets::longest_ipv6_prefix;
 
 use crate::network::allocator::{self, MAX_SUBNETS};
 use crate::store::Store;
@@ -30,7 +30,7 @@ pub(super) fn several(spec: &NetworkSpec) -> Result<(), Failure> {
         let subnet = ipam.subnet.ok_or_else(|| {
             Failure::invalid("each of several IPAM configurations needs a subnet")
         })?;
-        let overlaps = |other: &&Ipv4Net| shoal_proto::subnets::overlap(*other, &subnet);
+        let overlaps = |other: &&Ipv4Net| shoal_proto::network::subnets::overlap(*other, &subnet);
         if let Some(other) = earlier.iter().find(overlaps) {
             return Err(Failure::invalid(format!(
                 "the subnets {other} and {subnet} overlap"

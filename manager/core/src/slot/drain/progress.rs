@@ -4,9 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Task, Volume};
+use shoal_proto::object::{Task, TaskState, Volume};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 
 use super::present;
 use crate::slot::restart::is_gone;

@@ -1,9 +1,9 @@
 //! The short form in which raft entries carry the changes of tasks.
 
 use serde::{Serialize, Serializer};
+use shoal_proto::assignment::sparse::Sparse;
 use shoal_proto::codec::SerializeSparse;
 use shoal_proto::id::TaskId;
-use shoal_proto::sparse::Sparse;
 use shoal_proto::sparse_fields;
 
 use super::{Change, NewTask, TaskPatch};

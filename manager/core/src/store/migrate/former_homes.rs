@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::StackId;
 use shoal_proto::object::Service;
-use shoal_proto::stack::{NAMESPACE_LABEL, Stack};
+use shoal_proto::object::stack::{NAMESPACE_LABEL, Stack};
 
 use crate::store::{Home, Store};
 

@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Slot, Task};
+use shoal_proto::object::{Slot, Task, TaskState};
 use shoal_proto::spec::VolumeAffinity;
-use shoal_proto::task_state::TaskState;
 
 use super::since;
 use crate::store::Store;

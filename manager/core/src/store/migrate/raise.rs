@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use shoal_proto::extension::Extended;
 use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::Stack;
 
 use super::first_release::has_newer_fields;
 use super::{inert, since};

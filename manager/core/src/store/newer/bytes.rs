@@ -5,33 +5,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::ailment::Ailments;
-use shoal_proto::autoscale::{self, Autoscale, Bounds};
-use shoal_proto::backup::check::{Checks, Inspection};
-use shoal_proto::backup::{Chore, Hidden, Location, Protection, Runs, Target};
-use shoal_proto::cause::Cause;
-use shoal_proto::certificate::{Account, Certificate, Setback};
 use shoal_proto::codec;
-use shoal_proto::encryption::TunnelEnd;
 use shoal_proto::extension::Extended;
-use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::NodeId;
-use shoal_proto::image::{KeptImage, Tag};
-use shoal_proto::job::{JobFailure, JobStatus, Run};
 use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL};
-use shoal_proto::note::Note;
+use shoal_proto::network::encryption::TunnelEnd;
+use shoal_proto::network::route::{AcmeSpec, RoutingSpec, parse_routes};
+use shoal_proto::network::subnets::Subnet;
+use shoal_proto::object::ailment::Ailments;
+use shoal_proto::object::backup::check::{Checks, Inspection};
+use shoal_proto::object::backup::{Chore, Hidden, Location, Protection, Runs, Target};
+use shoal_proto::object::cause::Cause;
+use shoal_proto::object::certificate::{Account, Certificate, Setback};
+use shoal_proto::object::host_network::{HostNetwork, PathFault};
+use shoal_proto::object::image::{KeptImage, Tag};
+use shoal_proto::object::job::{JobFailure, JobStatus, Run};
+use shoal_proto::object::problem::ProblemRecord;
+use shoal_proto::object::problem::receiver::{Message, Receiver};
+use shoal_proto::object::rollout::note::Note;
+use shoal_proto::object::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
+use shoal_proto::object::stack::{Dependency, Stack, StackService, Step};
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
     NodeDescription, OtherCopy, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
     Usage, User, UserCa, Volume,
 };
-use shoal_proto::problem::ProblemRecord;
-use shoal_proto::receiver::{Message, Receiver};
-use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
-use shoal_proto::route::{AcmeSpec, RoutingSpec, parse_routes};
+use shoal_proto::spec::autoscale::{self, Autoscale, Bounds};
 use shoal_proto::spec::{BackupSpec, Cover, DigestSource, Retention, VolumeAffinity};
-use shoal_proto::stack::{Dependency, Stack, StackService, Step};
-use shoal_proto::subnets::Subnet;
 use shoal_proto::time::Timestamp;
 
 use super::Restrict;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use shoal_proto::extension::Extended;
+use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::ServiceSpec;
-use shoal_proto::stack::Stack;
 
 use super::specs_of;
 use crate::store::change::{Change, Object};

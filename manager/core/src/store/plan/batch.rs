@@ -73,9 +73,8 @@ mod tests {
     use super::*;
     use crate::store::change::{NewTask, ObjectKey, TaskPatch};
     use shoal_proto::id::{NetworkId, TaskId};
-    use shoal_proto::object::{Config, NetworkAttachment, TaskStatus};
+    use shoal_proto::object::{Config, NetworkAttachment, TaskState, TaskStatus};
     use shoal_proto::spec::ConfigSpec;
-    use shoal_proto::task_state::TaskState;
 
     #[test]
     fn batches_are_bounded_and_keep_the_order() {

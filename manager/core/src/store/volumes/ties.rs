@@ -10,9 +10,9 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::object::template::Values;
 use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Availability, ContainerSpec, Mount, ServiceSpec, VolumeAffinity};
-use shoal_proto::template::Values;
 use shoal_proto::volume::Storage;
 
 use crate::store::Store;

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{Service, Standing, Task, Usage, Volume, VolumeUser};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
+use shoal_proto::object::{Service, Standing, Task, TaskState, Usage, Volume, VolumeUser};
 use shoal_proto::spec::{Mount, VolumeAffinity};
-use shoal_proto::stack::NAMESPACE_LABEL;
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{JobStatus, Task};
 use shoal_client::context::Context;
-use shoal_proto::job::RunState;
+use shoal_proto::object::job::RunState;
 use shoal_render::exit::fail;
 use shoal_render::output;
 use shoal_render::screen::Screen;

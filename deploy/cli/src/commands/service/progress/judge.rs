@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{Node, Service, Task};
-use shoal_proto::rollout::Hold;
+use shoal_proto::object::rollout::Hold;
 use shoal_render::screen::Line;
 
 /// States of a task in order, up to `running`. A task's progress bar has one step for each state.

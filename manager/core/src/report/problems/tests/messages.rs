@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use shoal_proto::backup::Hidden;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::problem::{Kind, Problem, ProblemRequest};
-use shoal_proto::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
+use shoal_proto::object::backup::Hidden;
+use shoal_proto::object::problem::receiver::{Form, Message, Receiver, ReceiverRequest, Refusal};
+use shoal_proto::object::problem::{Kind, Problem, ProblemRequest};
 
 use super::*;
 

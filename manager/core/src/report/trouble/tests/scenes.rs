@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::backup::check::{Extent, Finding};
-use shoal_proto::backup::{Chore, FailedRuns, Location, Part, Protection, Runs, Target};
-use shoal_proto::certificate::{Account, Certificate, Issued, Setback};
-use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::job::JobFailure;
+use shoal_proto::network::requests::SiteFailure;
+use shoal_proto::network::route::parse_routes;
+use shoal_proto::object::backup::check::{Extent, Finding};
+use shoal_proto::object::backup::{Chore, FailedRuns, Location, Part, Protection, Runs, Target};
+use shoal_proto::object::certificate::{Account, Certificate, Issued, Setback};
+use shoal_proto::object::host_network::{HostNetwork, PathFault};
+use shoal_proto::object::job::JobFailure;
+use shoal_proto::object::problem::receiver::{Outage, Receiver};
 use shoal_proto::object::{
-    Cluster, MoveCause, MoveFailure, Recovery, Service, UpdateState, UpdateStatus, Volume,
+    Cluster, MoveCause, MoveFailure, Recovery, Service, TaskState, UpdateState, UpdateStatus,
+    Volume,
 };
-use shoal_proto::receiver::{Outage, Receiver};
-use shoal_proto::requests::SiteFailure;
-use shoal_proto::route::parse_routes;
 use shoal_proto::spec::{
     IpamConfig, Mount, MountKind, NetworkSpec, Protocol, ServiceMode, ServiceSpec, VolumeAffinity,
 };
-use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::data::backups::findings;

@@ -1,7 +1,7 @@
 //! The list of problems tells whenever a restore or a promotion would fail.
 
-use shoal_proto::backup::Chore;
-use shoal_proto::backup::check::{Checks, Extent, Finding};
+use shoal_proto::object::backup::Chore;
+use shoal_proto::object::backup::check::{Checks, Extent, Finding};
 use shoal_proto::spec::Cover;
 
 use super::*;

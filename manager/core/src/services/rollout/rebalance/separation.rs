@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::rollout::{MoveReason, Rebalance, Separation};
 use shoal_proto::object::{Node, Service, Task};
-use shoal_proto::rollout::{MoveReason, Rebalance, Separation};
 use shoal_proto::time::Timestamp;
 
 use super::{end, moves, store};

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::encryption::PublicKey;
 use crate::id::NodeId;
+use crate::network::encryption::PublicKey;
 use crate::spec::Protocol;
 
 /// TCP port for images. Swarm uses it between all nodes, too, so firewalls already allow it.

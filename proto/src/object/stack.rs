@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::rollout::note::Note;
 use crate::id::{ConfigId, NetworkId, SecretId, ServiceId, StackId};
-use crate::note::Note;
 use crate::object::Meta;
 use crate::spec::ServiceSpec;
 use crate::time::Timestamp;

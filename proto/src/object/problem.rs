@@ -4,6 +4,8 @@
 //! Receivers get names, but no errors or output of programs: the `detail` of a problem is never stored, and messages
 //! are made from the store.
 
+pub mod receiver;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::assignment::{
     EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
-use crate::encryption::PeerRecord;
 use crate::id::{NodeId, ServiceId};
+use crate::network::encryption::PeerRecord;
 
 /// The ports that services publish on the routing mesh.
 pub type Published = OrdMap<ServiceId, Arc<PublishedRecord>>;

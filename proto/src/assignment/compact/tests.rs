@@ -1,12 +1,12 @@
 use proptest::prelude::*;
 
 use super::*;
+use super::{Part, UnpackError};
 use crate::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord, PublishedRecord,
     ServiceRecord,
 };
 use crate::codec;
-use crate::compact::{Part, UnpackError};
 use crate::id::{IdSource, NetworkId, SequentialIds, TaskId, TaskSeries};
 use crate::spec::EndpointMode;
 use crate::wire::PackedAssignments;

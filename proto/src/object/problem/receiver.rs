@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
-use crate::backup::Hidden;
+use super::Problem;
 use crate::id::ReceiverId;
 use crate::object::Meta;
-use crate::problem::Problem;
+use crate::object::backup::Hidden;
 use crate::time::Timestamp;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

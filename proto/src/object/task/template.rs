@@ -13,8 +13,8 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-use crate::go_template::{self, Include, Missing, Piece};
 use crate::spec::{ContainerSpec, Labels};
+use crate::syntax::go_template::{self, Include, Missing, Piece};
 
 use values::FIELDS;
 pub use values::Values;

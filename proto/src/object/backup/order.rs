@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{Hidden, Location};
+use super::{Hidden, Location};
 use crate::error::Failure;
 use crate::id::{NodeId, TaskId};
 use crate::time::Timestamp;

@@ -1,15 +1,17 @@
 //! The stored state of drains, rebalancing and held updates, and the history of a service.
 
+pub mod note;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
+use self::note::Note;
 use crate::id::{NodeId, ServiceId, TaskId};
-use crate::note::Note;
+use crate::network::requests;
 use crate::object::Service;
-use crate::requests;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -240,6 +242,6 @@ impl crate::object::Service {
     pub fn last_change(&self, until: Timestamp) -> Option<&Revision> {
         let former = self.history.iter().map(|former| &former.revision);
         let mut all = former.chain(&self.revision);
-        all.rfind(|one| one.created_at <= until && one.author != crate::note::MANAGERS)
+        all.rfind(|one| one.created_at <= until && one.author != note::MANAGERS)
     }
 }

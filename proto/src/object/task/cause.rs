@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::TaskStatus;
-use crate::task_state::TaskState;
+use crate::object::{TaskState, TaskStatus};
 
 /// Error of a task whose container has failed its health check.
 pub const UNHEALTHY: &str = "task: unhealthy container";

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::CertificateId;
+use crate::network::route::{KeyPair, Private};
 use crate::object::Meta;
-use crate::route::{KeyPair, Private};
 use crate::time::Timestamp;
 
 /// The keys that the cluster makes for its routes. Each is `None` until it is needed.
