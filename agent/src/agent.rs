@@ -1,147 +1,25 @@
-//! The agent as a component: its options, the running service, and the handle for the rest of the
-//! node.
+//! The agent as a component: the running service, and the handle for the rest of the node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_kit::ca_client::CaError;
-use shoal_kit::clock::Clock;
-use shoal_kit::entropy::Entropy;
-use shoal_kit::identity::NodeIdentity;
-use shoal_proto::error::Failure;
-use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::wire;
+use shoal_proto::object::alone::Restraint;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 
 use crate::alone::boot::{self, Boot};
-use crate::alone::recorder::{self, Recorder};
-use crate::alone::roster::Roster;
-use crate::alone::{Autonomy, Storage};
-use crate::assignments::Assignments;
-use crate::attachments::CurrentManager;
+use crate::alone::local::Local;
+use crate::alone::recorder;
+use crate::alone::report::{AloneReport, BRIEF_GAP, LoneTask};
 use crate::executor::Executor;
-use crate::reporter::Reporter;
+use crate::options::AgentOptions;
 use crate::retry::Retry;
 use crate::session::{self, Context, SessionError};
+use crate::session_info::{Autonomy, CurrentManager, SessionInfo};
 use crate::volumes::state::VolumeState;
 use crate::worker::Worker;
-
-/// Creates a channel to the manager at the given address. The channel presents the certificate of
-/// this node and verifies the manager's certificate.
-pub type Dialer = Arc<dyn Fn(&str) -> Result<Channel, Failure> + Send + Sync>;
-
-#[derive(Clone)]
-pub struct AgentOptions {
-    pub dialer: Dialer,
-    pub identity: Arc<NodeIdentity>,
-    /// Addresses of managers for the first session. Later sessions use the list that the previous
-    /// session provided.
-    pub managers: Vec<String>,
-    /// Returns the advertised address of the manager on this node, if one is ready. A session with it needs no
-    /// network, and outlasts the failure of every other manager.
-    pub own_manager: Arc<dyn Fn() -> Option<String> + Send + Sync>,
-    pub clock: Arc<dyn Clock>,
-    /// Randomness for the choice of a manager and for delays.
-    pub entropy: Entropy,
-    /// Highest level that this node supports.
-    pub level: u32,
-    /// `None` if the node stores no assignments.
-    pub storage: Option<Storage>,
-}
-
-/// The state that the parts of the agent share. Never lock `assignments` while `roster` is locked.
-#[derive(Debug)]
-pub(crate) struct Local {
-    pub(crate) assignments: Arc<Mutex<Assignments>>,
-    pub(crate) reporter: Arc<Reporter>,
-    pub(crate) roster: Mutex<Roster>,
-    pub(crate) recorder: Recorder,
-    pub(crate) storage: Option<Storage>,
-    /// The tasks that leave service because the machine shuts down.
-    pub(crate) leaving: watch::Sender<BTreeSet<TaskId>>,
-}
-
-impl Local {
-    pub(crate) fn new(storage: Option<Storage>, clock: &dyn Clock) -> Arc<Self> {
-        Arc::new(Self {
-            assignments: Arc::default(),
-            reporter: Arc::default(),
-            roster: Mutex::new(Roster::new(clock.now())),
-            recorder: Recorder::default(),
-            storage,
-            leaving: watch::Sender::default(),
-        })
-    }
-}
-
-/// The state of the agent's session.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SessionInfo {
-    /// Whether there is a session at the moment.
-    pub connected: bool,
-    pub session_id: String,
-    /// Addresses of all managers.
-    pub managers: Vec<String>,
-    /// Node ids of the managers, in the order of their addresses.
-    pub manager_ids: Vec<String>,
-    /// Role that the cluster demands for this node, `worker` or `manager`; empty before the first
-    /// session.
-    pub desired_role: String,
-    /// Trusted root certificates in PEM format; empty before the first session.
-    pub root_pem: String,
-    /// Time over which the workers spread their renewals during a rotation of the root.
-    pub renewal_spread: Duration,
-    /// The encoded image policy of the cluster; empty if it has none.
-    pub image_policy: Vec<u8>,
-    /// Validity period of certificates in the cluster; zero before the first session.
-    pub certificate_expiry: Duration,
-    /// Interval between heartbeats; zero before the first session.
-    pub heartbeat_period: Duration,
-    /// Level of the cluster; 0 before the first session.
-    pub level: u32,
-    /// Reason why there is no session; empty while the agent has one.
-    pub error: String,
-    /// Whether a manager has said that this node was removed from the cluster.
-    pub is_removed: bool,
-    /// `None` before the first session, unless the node has booted alone.
-    pub autonomy: Option<Autonomy>,
-}
-
-impl SessionInfo {
-    /// Returns the node of the manager with this address, if it is known.
-    pub fn manager_at(&self, addr: &str) -> Option<NodeId> {
-        let place = self.managers.iter().position(|known| known == addr)?;
-        self.manager_ids.get(place)?.parse().ok()
-    }
-
-    pub(crate) fn from_state(state: wire::SessionState) -> Self {
-        Self {
-            autonomy: Some(Autonomy {
-                restarts: true,
-                boots: state.boots_alone,
-                stores_secrets: state.stores_secrets,
-            }),
-            connected: true,
-            session_id: state.session_id,
-            managers: state.managers,
-            manager_ids: state.manager_ids,
-            desired_role: state.desired_role,
-            root_pem: state.root_pem,
-            renewal_spread: Duration::from_millis(state.renewal_spread_ms),
-            image_policy: state.image_policy.into(),
-            certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
-            heartbeat_period: Duration::from_millis(state.heartbeat_period_ms),
-            level: state.level,
-            error: String::new(),
-            is_removed: false,
-        }
-    }
-}
 
 /// The agent as a service; see [`Agent::run`].
 pub struct Agent<E: Executor> {
@@ -409,6 +287,40 @@ fn choose(known: &[String], failed: &mut Vec<String>, random: u64) -> String {
         Some(index) => others[usize::try_from(index).unwrap_or_default()].clone(),
         None if failed.is_empty() => String::new(),
         None => failed.remove(0),
+    }
+}
+
+impl AgentHandle {
+    /// Returns `None` while the node has a session, or has only just lost it.
+    pub fn alone(&self) -> Option<AloneReport> {
+        let has_no_session = {
+            let session = self.session();
+            let info = session.borrow();
+            !info.connected && !info.is_removed
+        };
+        if !has_no_session || self.local.roster.lock().since.1.elapsed() < BRIEF_GAP {
+            return None;
+        }
+
+        let assigned = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
+        let roster = self.local.roster.lock();
+        let wanted = assigned.iter().filter(|task| task.is_alive());
+        let mut tasks = roster.others.clone();
+        tasks.extend(wanted.filter_map(|task| {
+            let standing = roster.tasks.get(&task.id)?;
+            let is_done = task.restraint == Some(Restraint::Job) && standing.has_ended();
+            (!is_done).then(|| LoneTask {
+                name: task.name(),
+                state: standing.state.clone(),
+                restarts: standing.restarts,
+            })
+        }));
+        tasks.sort_by(|one, other| one.name.cmp(&other.name));
+        Some(AloneReport {
+            since: roster.since.0,
+            basis: roster.basis.clone(),
+            tasks,
+        })
     }
 }
 

@@ -18,41 +18,12 @@
 
 pub(crate) mod boot;
 mod folder;
+pub(crate) mod local;
 pub(crate) mod recorder;
-mod report;
+pub(crate) mod report;
 pub(crate) mod roster;
-
-use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use tokio::time::Instant;
 
 pub use report::{AloneReport, Basis, LoneState, LoneTask};
 
 /// Name of the folder with the stored assignments, in the folder of the cluster.
 pub const FOLDER: &str = "assignments";
-
-/// The place at which a node stores its assignments.
-#[derive(Clone)]
-pub struct Storage {
-    pub folder: PathBuf,
-    /// The time at which the node began to start. Its manager may have waited for a leader before the agent starts.
-    pub started: Instant,
-    /// Returns the address that the node advertises, and whether the host has its addresses at the moment.
-    pub address: Arc<dyn Fn() -> (IpAddr, bool) + Send + Sync>,
-}
-
-/// What the cluster lets this node do without a session.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Autonomy {
-    pub restarts: bool,
-    pub boots: bool,
-    pub stores_secrets: bool,
-}
-
-impl std::fmt::Debug for Storage {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.folder.fmt(formatter)
-    }
-}

@@ -14,7 +14,6 @@ use shoal_proto::object::{Attachment, Config, Secret, Task, TaskState};
 use shoal_proto::volume::VolumeRecord;
 
 use crate::contents::Contents;
-use crate::executor::Dependencies;
 
 /// The state of the cluster networks, as far as this node needs it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -341,6 +340,13 @@ impl Assignments {
         }
         view
     }
+}
+
+/// The secrets and configs of a task.
+#[derive(Debug, Clone, Default)]
+pub struct Dependencies {
+    pub secrets: Vec<Arc<Secret>>,
+    pub configs: Vec<Arc<Config>>,
 }
 
 #[cfg(test)]

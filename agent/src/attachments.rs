@@ -3,22 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_kit::call_format::FormatChannel;
 use shoal_proto::codec;
 use shoal_proto::control::{AttachmentRequest, AttachmentSpec};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::AttachmentId;
 use shoal_proto::object::Attachment;
 use shoal_proto::wire::ControlMessage;
-use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::agent::AgentHandle;
-
-pub(crate) type Client = DispatcherClient<FormatChannel>;
-/// Client of the manager that holds the current session; `None` without a session.
-pub(crate) type CurrentManager = Option<Client>;
+use crate::session_info::CurrentManager;
 
 /// Pause before a request is sent again.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -10,8 +10,8 @@ use shoal_proto::wire::agent_message::Message;
 use shoal_proto::wire::{AgentMessage, Hello};
 use tokio::sync::mpsc;
 
-use crate::agent::AgentOptions;
 use crate::executor::Executor;
+use crate::options::AgentOptions;
 
 /// Interval between two checks, as in Swarm. The host name, memory and processors change without a notice.
 const INTERVAL: Duration = Duration::from_secs(20);

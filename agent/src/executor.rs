@@ -9,13 +9,13 @@ use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::cause::Cause;
-use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task};
+use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::MountSet;
 use tokio::sync::watch;
 
-use crate::assignments::NetworkView;
+use crate::assignments::{Dependencies, NetworkView};
 use crate::volumes::VolumeDisk;
 
 /// An engine that runs tasks.
@@ -94,13 +94,6 @@ pub trait Executor: Send + Sync + 'static {
 
 /// The log of a container, oldest line first.
 pub type LogItems = BoxStream<'static, Result<LogItem, Failure>>;
-
-/// The secrets and configs of a task.
-#[derive(Debug, Clone, Default)]
-pub struct Dependencies {
-    pub secrets: Vec<Arc<Secret>>,
-    pub configs: Vec<Arc<Config>>,
-}
 
 /// The present state of a task's container.
 #[derive(Debug, Clone, PartialEq, Eq)]

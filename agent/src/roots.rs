@@ -13,7 +13,8 @@ use shoal_kit::identity::{Issuer, NodeIdentity};
 use shoal_proto::error::chain;
 use shoal_proto::spec::NodeRole;
 
-use crate::agent::{AgentHandle, SessionInfo};
+use crate::agent::AgentHandle;
+use crate::session_info::SessionInfo;
 
 /// Time limit for the answer of each manager.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -27,14 +27,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::agent::{AgentOptions, SessionInfo};
 use crate::assignments::Unusable;
-use crate::attachments::{Client, CurrentManager};
 use crate::description;
 use crate::executor::Executor;
 use crate::heartbeat::Heartbeats;
 use crate::logs::Subscriptions;
+use crate::options::AgentOptions;
 use crate::reporter::Reporter;
+use crate::session_info::{Client, CurrentManager, SessionInfo};
 use crate::streams;
 use crate::worker::Worker;
 

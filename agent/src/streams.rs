@@ -12,8 +12,8 @@ use shoal_kit::call_format::CallFormat;
 use shoal_kit::reason;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 
-use crate::agent::AgentOptions;
 use crate::executor::Executor;
+use crate::options::AgentOptions;
 use crate::session::Context;
 
 /// Opens a stream in the background. It ends with the agent at the latest.

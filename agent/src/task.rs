@@ -16,14 +16,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Local, SessionInfo};
 use crate::alone::LoneState;
+use crate::alone::local::Local;
 use crate::alone::recorder::Haste;
 use crate::alone::roster::{Run, Standing};
 use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
 use crate::listening::Listening;
 use crate::restart_delay::RestartDelay;
+use crate::session_info::SessionInfo;
 use crate::starvation::Starvation;
 use crate::volumes::gate;
 use crate::volumes::state::VolumeState;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::agent::AgentHandle;
-use crate::attachments::CurrentManager;
+use crate::session_info::CurrentManager;
 use crate::volumes::permit::Request;
 use crate::volumes::state::VolumeState;
 use crate::volumes::{ReadPermit, VolumeDisk, keeper, report};

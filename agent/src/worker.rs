@@ -17,14 +17,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::{Local, SessionInfo};
 use crate::alone::boot::Boot;
+use crate::alone::local::Local;
 use crate::alone::recorder::Haste;
 use crate::alone::roster::Standing;
 use crate::alone::{Basis, LoneState};
 use crate::assignments::{Changed, Unusable};
 use crate::executor::Executor;
 use crate::networks::{self, Since};
+use crate::session_info::SessionInfo;
 use crate::task::{Actor, Removal, Shared, Wanted};
 use crate::volumes::state::{Orders, VolumeState};
 

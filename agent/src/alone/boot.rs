@@ -16,12 +16,14 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
 use super::folder::{self, Stored};
+use super::local::Local;
 use super::recorder::in_folder;
 use super::roster::Run;
 use super::{Basis, LoneState, LoneTask};
-use crate::agent::{AgentOptions, Local, SessionInfo};
 use crate::assignments::Assignments;
 use crate::executor::{Controller, Executor, Observed};
+use crate::options::AgentOptions;
+use crate::session_info::SessionInfo;
 
 /// Time for which a starting node waits for a manager.
 const PATIENCE: Duration = Duration::from_secs(20);

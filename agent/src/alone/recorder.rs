@@ -18,10 +18,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::LoneState;
 use super::folder::{self, Stored};
+use super::local::Local;
 use super::roster::Standing;
-use super::{Autonomy, LoneState, Storage};
-use crate::agent::{AgentOptions, Local, SessionInfo};
+use crate::options::{AgentOptions, Storage};
+use crate::session_info::{Autonomy, SessionInfo};
 
 /// The level that has introduced the present format of the stored set.
 const FORMAT: u32 = 5;

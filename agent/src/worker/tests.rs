@@ -19,8 +19,8 @@ use shoal_proto::spec::PortConfig;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::assignments::NetworkView;
-use crate::executor::{Controller, Dependencies, End, Exit, LogItems, LogOptions, Observed};
+use crate::assignments::{Dependencies, NetworkView};
+use crate::executor::{Controller, End, Exit, LogItems, LogOptions, Observed};
 use crate::reporter::Reporter;
 
 /// The simulated engine with its containers by task.

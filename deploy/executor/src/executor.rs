@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures::StreamExt;
-use shoal_agent::assignments::NetworkView;
-use shoal_agent::executor::{Dependencies, Executor, LogItem, LogItems, LogLine, LogOptions};
+use shoal_agent::assignments::{Dependencies, NetworkView};
+use shoal_agent::executor::{Executor, LogItem, LogItems, LogLine, LogOptions};
 use shoal_agent::volumes::VolumeDisk;
 use shoal_backup::Worker;
 use shoal_engine::container::{self, OutputKind};

@@ -17,7 +17,8 @@ pub(crate) mod whole_lines;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_agent::executor::{Controller, Dependencies, End, Exit, Observed};
+use shoal_agent::assignments::Dependencies;
+use shoal_agent::executor::{Controller, End, Exit, Observed};
 use shoal_engine::Engine;
 use shoal_engine::container::lifecycle::Phase;
 use shoal_engine::container::{

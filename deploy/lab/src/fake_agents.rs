@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use shoal_agent::assignments::NetworkView;
-use shoal_agent::executor::{
-    Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
-};
+use shoal_agent::assignments::{Dependencies, NetworkView};
+use shoal_agent::executor::{Controller, End, Executor, Exit, LogItems, LogOptions, Observed};
 use shoal_agent::{Agent, AgentOptions, RootFollower};
 use shoal_kit::ca_client::{self, JoinRequest};
 use shoal_kit::clock::{Clock, SystemClock};

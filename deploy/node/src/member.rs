@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_agent::alone::{self, Storage};
-use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo, Wave};
+use shoal_agent::options::Storage;
+use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo, Wave, alone};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
 use shoal_kit::identity::NodeIdentity;

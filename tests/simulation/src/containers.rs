@@ -15,10 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom;
-use shoal_agent::assignments::NetworkView;
-use shoal_agent::executor::{
-    Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
-};
+use shoal_agent::assignments::{Dependencies, NetworkView};
+use shoal_agent::executor::{Controller, End, Executor, Exit, LogItems, LogOptions, Observed};
 use shoal_agent::volumes::VolumeDisk;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;

@@ -5,7 +5,7 @@ use shoal_proto::spec::{Mount, RestartCondition, RestartPolicy};
 use tokio::time::sleep;
 
 use super::*;
-use crate::alone::Autonomy;
+use crate::session_info::Autonomy;
 
 fn exit(code: i32) -> End {
     let mut exit = Exit::default();

@@ -5,7 +5,7 @@ mod host;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_agent::executor::Dependencies;
+use shoal_agent::assignments::Dependencies;
 use shoal_engine::model::{
     BindOptions, ClusterAttachment, ContainerConfig, CreateRequest, HealthConfig, HostConfig,
     InternalFile, InternalOptions, LogConfig, Mount, MountDriver, NetworkingConfig, TmpfsOptions,
