@@ -15,7 +15,7 @@ use crate::alone::recorder;
 use crate::alone::report::{AloneReport, BRIEF_GAP, LoneTask};
 use crate::executor::Executor;
 use crate::options::AgentOptions;
-use crate::retry::Retry;
+use crate::session::retry::Retry;
 use crate::session::{self, Context, SessionError};
 use crate::session_info::{Autonomy, CurrentManager, SessionInfo};
 use crate::volumes::state::VolumeState;

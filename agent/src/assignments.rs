@@ -1,5 +1,7 @@
 //! The agent's copy of the data that a manager assigned to this node.
 
+mod contents;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use shoal_proto::network::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use shoal_proto::object::{Attachment, Config, Secret, Task, TaskState};
 use shoal_proto::volume::VolumeRecord;
 
-use crate::contents::Contents;
+use self::contents::Contents;
 
 /// The state of the cluster networks, as far as this node needs it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -11,42 +11,26 @@
 //! ```
 //!
 //! ## Where to begin
-//! - A task runs: `life.rs` is the state machine that chooses the operations of its actor.
+//! - A task runs: `task/life.rs` is the state machine that chooses the operations of its actor.
 //! - The node restarts or boots tasks without a manager: `alone.rs` and `proto/src/object/task/alone.rs`.
 //! - A volume is opened, closed or moved: `volumes.rs`.
 
 pub mod agent;
 pub mod alone;
 pub mod assignments;
-mod attachments;
-mod contents;
-mod description;
+mod calls;
 pub mod executor;
-mod heartbeat;
-mod images;
-mod leaving;
-pub mod life;
-mod listening;
-mod logs;
-mod networks;
 pub mod options;
-mod questions;
 pub mod reporter;
-mod restart_delay;
-mod retry;
-mod roots;
 mod session;
 pub mod session_info;
-mod starvation;
-mod streams;
-mod task;
-mod volume_calls;
+pub mod task;
 pub mod volumes;
 mod worker;
 
 pub use agent::{Agent, AgentHandle};
-pub use images::ImageSender;
-pub use leaving::Wave;
+pub use calls::images::ImageSender;
+pub use calls::leaving::Wave;
+pub use calls::roots::RootFollower;
 pub use options::AgentOptions;
-pub use roots::RootFollower;
 pub use session_info::SessionInfo;

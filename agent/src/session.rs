@@ -1,5 +1,11 @@
 //! One session with a manager, from `Hello` to the end of the stream.
 
+mod description;
+mod heartbeat;
+mod logs;
+pub(crate) mod retry;
+mod streams;
+
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +33,13 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use self::heartbeat::Heartbeats;
+use self::logs::Subscriptions;
 use crate::assignments::Unusable;
-use crate::description;
 use crate::executor::Executor;
-use crate::heartbeat::Heartbeats;
-use crate::logs::Subscriptions;
 use crate::options::AgentOptions;
 use crate::reporter::Reporter;
 use crate::session_info::{Client, CurrentManager, SessionInfo};
-use crate::streams;
 use crate::worker::Worker;
 
 /// Largest number of statuses in one message.

@@ -1,4 +1,9 @@
-//! The actor of an assigned task. It executes the operations that [`crate::life`] selects.
+//! The actor of an assigned task. It executes the operations that [`life`] selects.
+
+pub mod life;
+mod listening;
+mod restart_delay;
+mod starvation;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,16 +21,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use self::life::{Life, Operation, Outcome};
+use self::listening::Listening;
+use self::restart_delay::RestartDelay;
+use self::starvation::Starvation;
 use crate::alone::LoneState;
 use crate::alone::local::Local;
 use crate::alone::recorder::Haste;
 use crate::alone::roster::{Run, Standing};
 use crate::executor::{Controller, End, Observed};
-use crate::life::{Life, Operation, Outcome};
-use crate::listening::Listening;
-use crate::restart_delay::RestartDelay;
 use crate::session_info::SessionInfo;
-use crate::starvation::Starvation;
 use crate::volumes::gate;
 use crate::volumes::state::VolumeState;
 

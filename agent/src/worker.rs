@@ -1,6 +1,8 @@
 //! Keeps an actor for each assigned task, and passes the assigned state of the networks to the
 //! engine.
 
+mod networks;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::networks::Since;
 use crate::alone::boot::Boot;
 use crate::alone::local::Local;
 use crate::alone::recorder::Haste;
@@ -24,7 +27,6 @@ use crate::alone::roster::Standing;
 use crate::alone::{Basis, LoneState};
 use crate::assignments::{Changed, Unusable};
 use crate::executor::Executor;
-use crate::networks::{self, Since};
 use crate::session_info::SessionInfo;
 use crate::task::{Actor, Removal, Shared, Wanted};
 use crate::volumes::state::{Orders, VolumeState};

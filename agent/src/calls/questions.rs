@@ -13,8 +13,8 @@ use shoal_proto::wire::{
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
+use super::attachments::during_session;
 use crate::agent::AgentHandle;
-use crate::attachments::during_session;
 
 /// Time limit for the answer of the managers, which may be electing a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
