@@ -15,8 +15,7 @@ use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 
-use crate::handle::ManagerHandle;
-use crate::inner::{Inner, ManagerOptions};
+use crate::inner::{Inner, ManagerHandle, ManagerOptions};
 use crate::seal::KeyFiles;
 
 /// Time that a request for the key waits until the files have the key.

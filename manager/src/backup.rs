@@ -36,7 +36,7 @@ use crate::autolock;
 use crate::backup::pipe::{PipeReader, pipe};
 use crate::backup::sealed::{Opening, Sealing};
 use crate::ca::Signer;
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// The text that encrypts a backup. It is removed from memory after use.
 pub type Passphrase = Zeroizing<String>;

@@ -29,7 +29,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::outside::{Authority, Events, Outside, Rebuff, async_trait};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A job that could not store its result is still due, and would otherwise repeat at once.

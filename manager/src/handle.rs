@@ -17,30 +17,16 @@ use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;
 
 use crate::control::no_leader;
-use crate::inner::{Health, Inner};
+use crate::inner::{Health, ManagerHandle};
 use crate::log_relay::NodeLogs;
-use crate::manager::JOIN;
+use crate::membership::MemberStatus;
 use crate::peers::Lane;
 use crate::raft::types::RaftMember;
 use crate::watch::Watch;
 
-/// A member of the raft group, as shown to users.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberStatus {
-    pub raft_id: u64,
-    pub node_id: NodeId,
-    /// Address of the manager's cluster port.
-    pub addr: SocketAddr,
-    pub leader: bool,
-    /// Whether the manager has responded to the leader recently.
-    pub reachable: bool,
-    /// Whether the manager is new and has no vote yet, so that it cannot replace another one.
-    pub joining: bool,
-    /// Whether the manager has another state than the leader.
-    pub diverged: bool,
-    /// Highest level that the manager supports; `None` if it was not asked or did not answer.
-    pub level: Option<u32>,
-}
+/// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
+/// same length.
+pub(crate) const JOIN: Duration = Duration::from_secs(30);
 
 /// Data that other nodes need to join the cluster.
 #[derive(Debug, Clone)]
@@ -50,14 +36,6 @@ pub struct JoinInfo {
     /// Root certificates of the cluster in PEM format.
     pub root_pem: String,
     pub managers: Vec<SocketAddr>,
-}
-
-/// A handle to a running manager. Cloning is cheap.
-#[derive(Clone)]
-pub struct ManagerHandle {
-    pub(crate) inner: Arc<Inner>,
-    /// The only term in which a handle of the leader's duties writes; `None` if it forwards to any leader.
-    pub(crate) term: Option<u64>,
 }
 
 impl std::fmt::Debug for ManagerHandle {

@@ -389,3 +389,11 @@ impl Inner {
 pub(crate) fn unavailable(failure: &Failure) -> Status {
     Status::unavailable(failure.message.clone())
 }
+
+/// A handle to a running manager. Cloning is cheap.
+#[derive(Clone)]
+pub struct ManagerHandle {
+    pub(crate) inner: Arc<Inner>,
+    /// The only term in which a handle of the leader's duties writes; `None` if it forwards to any leader.
+    pub(crate) term: Option<u64>,
+}

@@ -24,8 +24,7 @@ use tokio::time::Instant;
 
 use crate::ca::rotation;
 use crate::dispatcher::orphans;
-use crate::handle::ManagerHandle;
-use crate::inner::Inner;
+use crate::inner::{Inner, ManagerHandle};
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 use crate::work_thread::WorkThread;

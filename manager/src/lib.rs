@@ -51,12 +51,13 @@ mod watch;
 mod work_thread;
 
 pub use advisories::MatchSoftware;
-pub use handle::{JoinInfo, ManagerHandle, MemberStatus};
-pub use inner::{Health, ManagerOptions};
+pub use handle::JoinInfo;
+pub use inner::{Health, ManagerHandle, ManagerOptions};
 pub use level::RewriteFiles;
 pub use log_relay::NodeLogs;
 pub use logins::FindLogin;
 pub use manager::{BootstrapSpec, Manager};
+pub use membership::MemberStatus;
 pub use raft::pace::Timing;
 pub use tags::LocalTags;
 pub use watch::{Watch, Watched};

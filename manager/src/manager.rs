@@ -30,8 +30,8 @@ use crate::dispatcher::framing::DispatcherRoutes;
 use crate::dispatcher::service::DispatcherService;
 use crate::dispatcher::{hub, reporter, sweep};
 use crate::docker_swarm::RefuseDocker;
-use crate::handle::ManagerHandle;
-use crate::inner::{Inner, ManagerOptions};
+use crate::handle::JOIN;
+use crate::inner::{Inner, ManagerHandle, ManagerOptions};
 use crate::member_file::MemberFile;
 use crate::peer_service::PeerService;
 use crate::peers::{MESSAGE_LIMIT, Peers, client_over};
@@ -41,9 +41,6 @@ use crate::raft::types::{BatchBody, Outcome, RaftMember};
 use crate::revive::{dropped, fence};
 use crate::seal::{KEY_FILE, Keyring, LOST_FILE, PLAIN_KEY};
 
-/// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
-/// same length.
-pub(crate) const JOIN: Duration = Duration::from_secs(30);
 /// Time limit for connecting to another manager. A TLS handshake takes several round trips.
 const CONNECT: Duration = Duration::from_secs(4);
 

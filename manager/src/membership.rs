@@ -538,6 +538,24 @@ async fn node_changed(states: &mut tokio::sync::watch::Receiver<u64>, inner: &In
     std::future::pending().await
 }
 
+/// A member of the raft group, as shown to users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberStatus {
+    pub raft_id: u64,
+    pub node_id: NodeId,
+    /// Address of the manager's cluster port.
+    pub addr: SocketAddr,
+    pub leader: bool,
+    /// Whether the manager has responded to the leader recently.
+    pub reachable: bool,
+    /// Whether the manager is new and has no vote yet, so that it cannot replace another one.
+    pub joining: bool,
+    /// Whether the manager has another state than the leader.
+    pub diverged: bool,
+    /// Highest level that the manager supports; `None` if it was not asked or did not answer.
+    pub level: Option<u32>,
+}
+
 #[cfg(test)]
 mod tests {
     use shoal_kit::ca_client::{self, JoinRequest};

@@ -43,8 +43,7 @@ use shoal_proto::time::Timestamp;
 
 use crate::autolock;
 use crate::backup::Backup;
-use crate::handle::ManagerHandle;
-use crate::inner::ManagerOptions;
+use crate::inner::{ManagerHandle, ManagerOptions};
 use crate::level::refuse_held;
 use crate::manager::Manager;
 use crate::member_file::MemberFile;

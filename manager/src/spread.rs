@@ -35,8 +35,7 @@ use shoal_proto::wire::{
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::handle::ManagerHandle;
-use crate::inner::Inner;
+use crate::inner::{Inner, ManagerHandle};
 use crate::peers::Lane;
 
 /// Time after the last question for an image for which the leader remembers who has asked.

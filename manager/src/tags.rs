@@ -21,8 +21,7 @@ use shoal_proto::spec::DigestSource;
 use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;
 
-use crate::handle::ManagerHandle;
-use crate::inner::Inner;
+use crate::inner::{Inner, ManagerHandle};
 use crate::peers::{Lane, PeerClient};
 
 /// Time limit for the answer of another manager.

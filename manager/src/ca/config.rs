@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 
 use super::signer::EXTERNAL_LIMIT;
 use super::{Signer, create_root};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 const CERTIFICATE: &str = "CAConfig.SigningCACert";
 const KEY: &str = "CAConfig.SigningCAKey";

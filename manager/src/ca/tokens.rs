@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::service::denied;
 use super::{CaError, digest, root_der};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// Number of rotated and removed tokens to remember.
 const RETIRED_LIMIT: usize = 64;

@@ -21,7 +21,7 @@ use shoal_proto::object::{Root, User, UserCa, UserSpec};
 use shoal_proto::time::Timestamp;
 
 use super::{Authority, BACKDATE, CaError, Request, before, date, digest, named_root, serial};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// Common name of the authority in every cluster.
 pub const AUTHORITY_NAME: &str = "shoal-users-ca";

@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 use tokio::sync::Semaphore;
 
 use super::{Duty, PERIOD, Work, write};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// Keys are part of the cluster's object, which others change, too.
 const WRITES_OF_KEYS: usize = 5;

@@ -7,7 +7,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
 use super::{Duty, Work, once, write};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 #[derive(Default)]
 pub(super) struct Decisions(Mutex<Observer>);

@@ -16,7 +16,7 @@ use shoal_proto::object::problem::receiver::{Message, Receiver, Refusal};
 use shoal_proto::time::Timestamp;
 pub use tonic::async_trait;
 
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// The course of an order. Dropping the stream cancels the order, and withdraws its offer.
 pub type Events = BoxStream<'static, Result<Event, Failure>>;

@@ -11,7 +11,8 @@ use shoal_proto::object::problem::ProblemRequest;
 use shoal_proto::time::Timestamp;
 
 use super::{Duty, Work, once, write};
-use crate::handle::{ManagerHandle, MemberStatus};
+use crate::inner::ManagerHandle;
+use crate::membership::MemberStatus;
 
 /// Returns the managers that have a vote, each with its fault.
 pub fn voters(members: &[MemberStatus]) -> Vec<(NodeId, Option<ManagerFault>)> {

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Reporter;
 use crate::duty::{Events, Outside, write};
-use crate::handle::ManagerHandle;
+use crate::inner::ManagerHandle;
 
 /// A node that is silent for so long has lost the order.
 const SILENCE: Duration = Duration::from_secs(30);
