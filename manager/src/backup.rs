@@ -32,11 +32,11 @@ use shoal_proto::id::{ClusterId, NodeId};
 use shoal_proto::time::Timestamp;
 use zeroize::Zeroizing;
 
-use crate::autolock;
 use crate::backup::pipe::{PipeReader, pipe};
 use crate::backup::sealed::{Opening, Sealing};
 use crate::ca::Signer;
 use crate::inner::ManagerHandle;
+use crate::seal::autolock;
 
 /// The text that encrypts a backup. It is removed from memory after use.
 pub type Passphrase = Zeroizing<String>;

@@ -7,6 +7,8 @@
 //! sent again, and the new leader finds that it was already executed. So every request can be
 //! repeated safely, even one that creates an object.
 
+pub(crate) mod confirm;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,12 +28,12 @@ use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;
 
-use crate::agreement::OUTVOTED;
 use crate::ca::tokens::retire_tokens;
 use crate::inner::Inner;
-use crate::peers::Lane;
+use crate::raft::agreement::OUTVOTED;
 use crate::raft::node::{FULL_DISK, ProposeError};
 use crate::raft::pace::transfer_time;
+use crate::raft::peers::Lane;
 use crate::raft::types::{BatchBody, Outcome, RequestMark};
 
 /// Time that a request waits for a leader with a majority.

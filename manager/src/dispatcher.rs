@@ -21,6 +21,7 @@ mod doubt;
 mod flood;
 pub(crate) mod framing;
 pub(crate) mod hub;
+mod incidents;
 pub(crate) mod logs;
 pub(crate) mod orphans;
 mod overload;

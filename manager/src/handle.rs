@@ -1,5 +1,9 @@
 //! The interface of a manager for the rest of the daemon.
 
+pub(crate) mod log_relay;
+pub(crate) mod store_watch;
+mod stream_relay;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +20,13 @@ use shoal_proto::time::Timestamp;
 use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;
 
+use self::log_relay::NodeLogs;
+use self::store_watch::Watch;
 use crate::control::no_leader;
 use crate::inner::{Health, ManagerHandle};
-use crate::log_relay::NodeLogs;
 use crate::membership::MemberStatus;
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 use crate::raft::types::RaftMember;
-use crate::watch::Watch;
 
 /// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
 /// same length.

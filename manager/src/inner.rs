@@ -27,23 +27,23 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use crate::advisories::MatchSoftware;
-use crate::agreement::Comparisons;
-use crate::autolock::LockState;
 use crate::ca::Signer;
 use crate::ca::service::removed;
-use crate::confirm::Confirmations;
-use crate::copies::Copies;
+use crate::control::confirm::Confirmations;
 use crate::dispatcher::Dispatcher;
 use crate::duty::Outside;
-use crate::level::RewriteFiles;
-use crate::logins::FindLogin;
-use crate::peers::{Lane, PeerClient, Peers};
-use crate::raft::database::{Disk, system_disk};
+use crate::images::advisories::MatchSoftware;
+use crate::images::copies::Copies;
+use crate::images::logins::FindLogin;
+use crate::images::spread::Spread;
+use crate::images::tags::LocalTags;
+use crate::manager::level::RewriteFiles;
+use crate::raft::agreement::Comparisons;
 use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
-use crate::spread::Spread;
-use crate::tags::LocalTags;
+use crate::raft::peers::{Lane, PeerClient, Peers};
+use crate::raft::storage::database::{Disk, system_disk};
+use crate::seal::autolock::LockState;
 
 #[derive(Clone)]
 pub struct ManagerOptions {

@@ -7,6 +7,8 @@
 //! former leader are refused. After an error, a loop starts again with increasing delays, and
 //! [`crate::Health`] shows the error. All state that must survive the leader is in the store.
 
+mod lost_nodes;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,11 +26,11 @@ use tokio::time::Instant;
 
 use crate::ca::rotation;
 use crate::dispatcher::orphans;
+use crate::duty;
 use crate::inner::{Inner, ManagerHandle};
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 use crate::work_thread::WorkThread;
-use crate::{duty, lost_nodes};
 
 /// Shortest pause after a pass. All changes during the pause are planned together.
 const GAP: Duration = Duration::from_millis(2);

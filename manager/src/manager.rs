@@ -1,5 +1,11 @@
 //! The life of one manager: creation, join, start and shutdown.
 
+mod docker_swarm;
+pub(crate) mod level;
+mod memory;
+pub(crate) mod peer_service;
+mod revive;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,20 +31,20 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use self::docker_swarm::RefuseDocker;
+use self::peer_service::PeerService;
+use self::revive::{dropped, fence};
 use crate::ca::service::CaService;
 use crate::dispatcher::framing::DispatcherRoutes;
 use crate::dispatcher::service::DispatcherService;
 use crate::dispatcher::{hub, reporter, sweep};
-use crate::docker_swarm::RefuseDocker;
 use crate::handle::JOIN;
 use crate::inner::{Inner, ManagerHandle, ManagerOptions};
-use crate::member_file::MemberFile;
-use crate::peer_service::PeerService;
-use crate::peers::{MESSAGE_LIMIT, Peers, client_over};
-use crate::raft::database;
+use crate::membership::member_file::MemberFile;
 use crate::raft::node::{RaftNode, RaftOptions};
+use crate::raft::peers::{MESSAGE_LIMIT, Peers, client_over};
+use crate::raft::storage::database;
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
-use crate::revive::{dropped, fence};
 use crate::seal::{KEY_FILE, Keyring, LOST_FILE, PLAIN_KEY};
 
 /// Time limit for connecting to another manager. A TLS handshake takes several round trips.
@@ -260,7 +266,7 @@ impl Manager {
             options.level,
         ));
         let raft = Arc::new(RaftNode::new(raft_options, Arc::clone(&peers)));
-        let differing = crate::agreement::load(&options.raft_dir());
+        let differing = crate::raft::agreement::load(&options.raft_dir());
         raft.update_agreement(|known| known.differing = differing);
         peers.use_state(raft.cell());
         let inner = Arc::new(Inner::new(options, raft, peers));
@@ -368,7 +374,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     tasks.spawn(Arc::clone(inner).run_copies().boxed());
     tasks.spawn(Arc::clone(inner).run_own_certificate().boxed());
     tasks.spawn(Arc::clone(inner).run_autolock().boxed());
-    tasks.spawn(crate::memory::run(Arc::clone(inner)).boxed());
+    tasks.spawn(memory::run(Arc::clone(inner)).boxed());
     tasks.spawn(sweep::run(Arc::clone(inner)).boxed());
     tasks.spawn(fence::run(Arc::clone(inner)).boxed());
     tasks.spawn(dropped::run(Arc::clone(inner)).boxed());

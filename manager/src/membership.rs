@@ -14,6 +14,8 @@
 //! writes may wait for a voter. Before a demotion, the other managers must answer a new heartbeat. A demoted manager
 //! closes its sessions at once, because it never hears that the group has removed it.
 
+pub(crate) mod announce;
+pub(crate) mod member_file;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +40,8 @@ use tonic::{Code, Status};
 use self::steps::{Group, Step, plan};
 use crate::ca::service::removed;
 use crate::inner::Inner;
-use crate::peers::Lane;
 use crate::raft::node::View;
+use crate::raft::peers::Lane;
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
 
 /// Time limit for one change of the members.

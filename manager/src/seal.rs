@@ -12,6 +12,7 @@
 //! A record has the form `key id (4) | nonce (24) | ciphertext and tag`. Its location (table,
 //! index, term) is part of the associated data, so a record cannot be moved to another location.
 
+pub(crate) mod autolock;
 mod key_file;
 mod relock;
 

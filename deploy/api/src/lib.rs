@@ -1,8 +1,8 @@
 //! The Docker Engine HTTP API of a Shoal node.
 //!
 //! ## Where to begin
-//! - A user enters a task on another node, or asks for its usage: `remote.rs`, then `manager/src/stream_relay.rs` and
-//!   `agent/src/session/streams.rs`.
+//! - A user enters a task on another node, or asks for its usage: `remote.rs`, then
+//!   `manager/src/handle/stream_relay.rs` and `agent/src/session/streams.rs`.
 //! - A user connects with a certificate: `deploy/src/daemon/tls/policy.rs`, then `access.rs`.
 //! - Versions of the API differ: `gate.rs`.
 //!

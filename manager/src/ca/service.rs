@@ -29,7 +29,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::ca::Request as CertificateRequest;
 use crate::inner::{Inner, unavailable};
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 
 /// Time that a request waits for a leader.
 const DEADLINE: Duration = Duration::from_secs(4);

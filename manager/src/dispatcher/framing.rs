@@ -22,7 +22,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Request, Status};
 
 use super::service::DispatcherService;
-use crate::peers::MESSAGE_LIMIT;
+use crate::raft::peers::MESSAGE_LIMIT;
 
 const SESSION_PATH: &str = "/shoal.v1.Dispatcher/Session";
 /// A flag for compression, and the length of the message.

@@ -10,9 +10,9 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, NodeState};
 use tokio::time::Instant;
 
+use super::incidents;
 use crate::dispatcher::absence::{Deadlines, Limits, Reported};
 use crate::dispatcher::standing::RETURN;
-use crate::incidents;
 use crate::inner::Inner;
 
 const MESSAGE: &str = "no manager hears the node, and the last one that did has failed";

@@ -26,10 +26,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::ca::service::removed;
-use crate::copies::AssignmentStream;
 use crate::dispatcher::framing::{Inbound, Messages};
 use crate::dispatcher::session::{self, Session};
 use crate::dispatcher::{OUTBOUND, SessionHandle, standing, twins, volumes};
+use crate::images::copies::AssignmentStream;
 use crate::inner::{Inner, unavailable};
 
 /// Time limit for the first message of an agent.

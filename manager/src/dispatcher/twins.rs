@@ -5,7 +5,8 @@
 //! the session at the stored address lives. It is a twin once that session has outlived its first attempt. Only the
 //! manager with the session can tell, and the newcomer tries every manager.
 //!
-//! The copy of a manager never calls the original, so the other managers pass its announcement on ([`crate::announce`]).
+//! The copy of a manager never calls the original, so the other managers pass its announcement on
+//! ([`crate::membership::announce`]).
 //!
 //! A twin is stored, so that it stays out while the original reboots. It would start tasks with old copies of volumes.
 

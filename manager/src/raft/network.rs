@@ -1,5 +1,7 @@
 //! Sends raft messages to the other managers.
 
+mod entry_stream;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,10 +30,10 @@ use tokio::time::error::Elapsed;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
-use crate::peers::{Lane, Peers};
-use crate::raft::entry_stream::EntryStream;
+use self::entry_stream::EntryStream;
+use super::peers::{Lane, Peers};
+use super::storage::snapshot_file::{OpeningReader, SnapshotFile};
 use crate::raft::pace::{Pace, transfer_time};
-use crate::raft::snapshot_file::{OpeningReader, SnapshotFile};
 use crate::raft::types::{RaftMember, TypeConfig, Vote};
 
 /// Time limit for a batch of entries in a fast local network. The receiver syncs them to disk before

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::peers::Lane;
+use super::peers::Lane;
 use crate::raft::node::{RaftNode, View};
 use crate::raft::types::RaftMember;
 

@@ -8,7 +8,7 @@ use imbl::{OrdMap, Vector};
 use shoal_manager_core::store::Store;
 use tokio::sync::watch;
 
-use crate::raft::digests::Digests;
+use super::agreement::digests::Digests;
 use crate::raft::types::{BatchBody, LogId, Outcome, RequestMark, StoredMembership};
 
 /// Number of requests to remember. This is more than can be in progress at the same time, so every

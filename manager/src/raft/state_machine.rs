@@ -12,7 +12,7 @@ use shoal_kit::blocking;
 use shoal_manager_core::store::Restore;
 use shoal_proto::codec;
 
-use crate::raft::snapshot_file::{SnapshotFile, SnapshotFolder};
+use super::storage::snapshot_file::{SnapshotFile, SnapshotFolder};
 use crate::raft::state::{Requests, State, StateCell};
 use crate::raft::types::{
     Batch, LogId, Outcome, RequestMark, SnapshotMeta, StoredMembership, TypeConfig,

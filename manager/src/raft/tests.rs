@@ -9,9 +9,9 @@ use openraft::{RaftLogReader, StorageError};
 use shoal_kit::entropy::Entropy;
 use tempfile::TempDir;
 
-use crate::raft::database::{Disk, system_disk};
-use crate::raft::log_store::LogStore;
-use crate::raft::snapshot_file::SnapshotFolder;
+use super::storage::database::{Disk, system_disk};
+use super::storage::log_store::LogStore;
+use super::storage::snapshot_file::SnapshotFolder;
 use crate::raft::state::StateCell;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::{Batch, BatchBody, Entry, TypeConfig};

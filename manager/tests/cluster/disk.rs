@@ -8,7 +8,7 @@ use std::time::Duration;
 use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
-use shoal_manager::raft::database::Disk;
+use shoal_manager::raft::storage::database::Disk;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::spec::SecretSpec;

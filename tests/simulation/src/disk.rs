@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use redb::{DatabaseError, StorageBackend};
 use shoal_kit::blocking;
-use shoal_manager::raft::database;
+use shoal_manager::raft::storage::database;
 
 use crate::clock;
 

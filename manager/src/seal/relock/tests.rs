@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::ca::{CaConfig, Founding, Signer};
-use crate::raft::snapshot_file::SnapshotFolder;
+use crate::raft::storage::snapshot_file::SnapshotFolder;
 use crate::raft::types::{SnapshotMeta, StoredMembership};
 use crate::seal::Keyring;
 

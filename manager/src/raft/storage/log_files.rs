@@ -10,8 +10,8 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_proto::flaw::Flaw;
 
-use crate::raft::database::{Disk, io_error};
-use crate::raft::journal::EPOCH;
+use super::database::{Disk, io_error};
+use super::journal::EPOCH;
 use crate::raft::pace::DiskDelays;
 
 const ENTRIES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("entries");
@@ -19,25 +19,25 @@ const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta")
 
 /// Records to store; also the payload of a frame in the journal.
 #[derive(Clone, Message)]
-pub(super) struct Records {
+pub(crate) struct Records {
     #[prost(btree_map = "uint64, bytes", tag = "1")]
-    pub(super) entries: BTreeMap<u64, Vec<u8>>,
+    pub(crate) entries: BTreeMap<u64, Vec<u8>>,
     #[prost(btree_map = "string, bytes", tag = "2")]
-    pub(super) meta: BTreeMap<String, Vec<u8>>,
+    pub(crate) meta: BTreeMap<String, Vec<u8>>,
 }
 
 /// Changes that become durable together.
 #[derive(Debug, Default)]
-pub(super) struct Edits {
+pub(crate) struct Edits {
     /// Entries to delete before the records are stored.
     deleted: Vec<RangeInclusive<u64>>,
-    pub(super) records: Records,
+    pub(crate) records: Records,
     /// Whether the records complete the database, so that it needs no journal any more.
-    pub(super) ends_journal: bool,
+    pub(crate) ends_journal: bool,
 }
 
 impl Edits {
-    pub(super) fn delete(&mut self, indexes: RangeInclusive<u64>) {
+    pub(crate) fn delete(&mut self, indexes: RangeInclusive<u64>) {
         self.records
             .entries
             .retain(|index, _| !indexes.contains(index));
@@ -54,13 +54,13 @@ pub(crate) enum OnDamage {
 }
 
 /// Only one thread may write, and none after an error.
-pub(super) struct LogFiles {
+pub(crate) struct LogFiles {
     database: Database,
-    pub(super) delays: Arc<DiskDelays>,
+    pub(crate) delays: Arc<DiskDelays>,
 }
 
 impl LogFiles {
-    pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>, on_damage: OnDamage) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, disk: &Arc<dyn Disk>, on_damage: OnDamage) -> io::Result<Self> {
         let files = Self {
             database: disk.open_database(path).map_err(io_error)?,
             delays: Arc::default(),
@@ -72,7 +72,7 @@ impl LogFiles {
         Ok(files)
     }
 
-    pub(super) fn write(&self, edits: &Edits) -> io::Result<()> {
+    pub(crate) fn write(&self, edits: &Edits) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(io_error)?;
         if Flaw::UnsyncedLog.is_planted() {
             transaction
@@ -103,14 +103,14 @@ impl LogFiles {
             .map_err(io_error)
     }
 
-    pub(super) fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
         let transaction = self.database.begin_read().map_err(io_error)?;
         let table = transaction.open_table(META).map_err(io_error)?;
         let record = table.get(key).map_err(io_error)?;
         Ok(record.map(|record| record.value().to_vec()))
     }
 
-    pub(super) fn last_index(&self) -> io::Result<Option<u64>> {
+    pub(crate) fn last_index(&self) -> io::Result<Option<u64>> {
         let transaction = self.database.begin_read().map_err(io_error)?;
         let table = transaction.open_table(ENTRIES).map_err(io_error)?;
         let last = table.last().map_err(io_error)?;
@@ -118,7 +118,7 @@ impl LogFiles {
     }
 
     /// Returns the first entries of a range. The database is read until they have `limit` bytes.
-    pub(super) fn entries(
+    pub(crate) fn entries(
         &self,
         indexes: Range<u64>,
         limit: usize,

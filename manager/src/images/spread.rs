@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::inner::{Inner, ManagerHandle};
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 
 /// Time after the last question for an image for which the leader remembers who has asked.
 const TREE_LIFE: Duration = Duration::from_secs(600);

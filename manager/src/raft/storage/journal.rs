@@ -14,10 +14,10 @@ use std::path::Path;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 
-use crate::raft::log_files::{Edits, LogFiles, OnDamage};
+use super::log_files::{Edits, LogFiles, OnDamage};
 
 /// Key of the journal's epoch. A database without it is complete, whatever file lies beside it.
-pub(super) const EPOCH: &str = "journal";
+pub(crate) const EPOCH: &str = "journal";
 const PAGE: usize = 4096;
 const DIGEST_BYTES: usize = 32;
 const HEAD_BYTES: usize = DIGEST_BYTES + 2 * size_of::<u64>();
@@ -26,7 +26,7 @@ const BLANK: &[u8] = &[0; PAGE];
 
 impl LogFiles {
     /// Moves the writes that release 0.3 has left in its journal to the database.
-    pub(super) fn absorb_journal(&self, path: &Path, on_damage: OnDamage) -> io::Result<()> {
+    pub(crate) fn absorb_journal(&self, path: &Path, on_damage: OnDamage) -> io::Result<()> {
         if let Some(epoch) = self.meta(EPOCH)? {
             let epoch = epoch.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
             let mut edits = Edits::default();

@@ -14,7 +14,7 @@ const CAPACITY: usize = 16_384;
 pub(crate) struct Digests(Mutex<VecDeque<(u64, u64)>>);
 
 impl Digests {
-    pub(super) fn note(&self, state: &State) {
+    pub(crate) fn note(&self, state: &State) {
         if let Some(id) = state.applied {
             // Entries of different leaders differ, even if they change nothing.
             self.push(

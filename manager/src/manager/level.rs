@@ -17,7 +17,7 @@
 //! loops, all requests and all sessions wait for it.
 //!
 //! A manager changes its level only by a restart, and announces itself after each start
-//! ([`crate::announce`]). So the leader does not poll a manager that has answered.
+//! ([`crate::membership::announce`]). So the leader does not poll a manager that has answered.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -38,11 +38,11 @@ use shoal_proto::level::{FIRST_LEVEL, OLDEST_LEVEL, TooOld, check_manager};
 use shoal_proto::wire::LevelRequest;
 use tonic::{Request, Status};
 
+use super::revive;
 use crate::inner::{Inner, ManagerOptions, unavailable};
-use crate::peers::Lane;
 use crate::raft::node::View;
+use crate::raft::peers::Lane;
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
-use crate::revive;
 
 /// Time limit for the answer of a manager, and for the entry with the new level.
 const ANSWER: Duration = Duration::from_secs(10);

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::inner::Inner;
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 
 /// Pause between two searches for former managers.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -20,7 +20,7 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::wire::{Member, MembersRequest, ReadIndexRequest};
 
 use crate::inner::Inner;
-use crate::peers::client_over;
+use crate::raft::peers::client_over;
 
 /// Pause between two looks for a leader.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -35,7 +35,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::ca::service::removed;
 use crate::inner::{Inner, unavailable};
 use crate::raft::node::Raft;
-use crate::raft::snapshot_file::{Incoming, SnapshotFile};
+use crate::raft::storage::snapshot_file::{Incoming, SnapshotFile};
 use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Time limit for the next piece of a snapshot.

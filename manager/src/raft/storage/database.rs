@@ -8,7 +8,7 @@ use std::sync::Arc;
 use redb::{Builder, Database, DatabaseError, StorageBackend};
 use rustix::fs::{Advice, fadvise};
 
-use crate::raft::spare_room::RoomyFile;
+use super::spare_room::RoomyFile;
 
 /// Opens files, and creates missing ones. Tests simulate a disk by a function that returns a file.
 pub trait Disk: Send + Sync {
@@ -81,7 +81,7 @@ fn drop_cached_pages(path: &Path) -> io::Result<()> {
 }
 
 /// Converts an error of redb. Its kind tells a full disk from a damaged file (`InvalidData`).
-pub(super) fn io_error(error: impl Into<redb::Error>) -> io::Error {
+pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
         damage @ (redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_)) => {

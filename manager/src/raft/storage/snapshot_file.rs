@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use shoal_proto::error::chain;
 
-use crate::raft::record;
+use super::record;
 use crate::raft::types::SnapshotMeta;
 use crate::seal::Keyring;
 

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::dispatcher::logs::{NOT_CONNECTED, broken};
 use crate::inner::Inner;
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 use crate::raft::types::RaftMember;
 
 /// Size of each node's queue, in log chunks.

@@ -3,7 +3,7 @@ use shoal_kit::entropy::Entropy;
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::database::system_disk;
+use crate::raft::storage::database::system_disk;
 
 const PAGE: usize = 4096;
 

@@ -13,6 +13,7 @@
 //! The digests of a resting manager soon become too old to compare. So both sides keep a difference in a [`file`],
 //! until they agree at a later index or one of them leaves the group.
 
+pub(crate) mod digests;
 mod file;
 mod guard;
 
@@ -25,8 +26,8 @@ use shoal_proto::wire::{DigestRequest, DigestResponse};
 use tokio::time::Instant;
 
 pub(crate) use self::file::load;
+use super::peers::Lane;
 use crate::inner::Inner;
-use crate::peers::Lane;
 
 /// Pause between two comparisons.
 const PERIOD: Duration = Duration::from_secs(2);

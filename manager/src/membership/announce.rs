@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use crate::inner::Inner;
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 
 /// Time limit for the response of one manager.
 const ANSWER: Duration = Duration::from_secs(3);

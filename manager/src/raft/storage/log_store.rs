@@ -28,10 +28,10 @@ use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::raft::database::Disk;
-use crate::raft::log_files::{Edits, LogFiles, OnDamage};
+use super::database::Disk;
+use super::log_files::{Edits, LogFiles, OnDamage};
+use super::record::{self, Stored};
 use crate::raft::pace::DiskDelays;
-use crate::raft::record::{self, Stored};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::seal::Keyring;
 

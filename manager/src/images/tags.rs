@@ -22,7 +22,7 @@ use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;
 
 use crate::inner::{Inner, ManagerHandle};
-use crate::peers::{Lane, PeerClient};
+use crate::raft::peers::{Lane, PeerClient};
 
 /// Time limit for the answer of another manager.
 const ANSWER: Duration = Duration::from_secs(2);

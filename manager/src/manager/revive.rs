@@ -41,20 +41,19 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
 
-use crate::autolock;
+use super::level::refuse_held;
 use crate::backup::Backup;
 use crate::inner::{ManagerHandle, ManagerOptions};
-use crate::level::refuse_held;
 use crate::manager::Manager;
-use crate::member_file::MemberFile;
-use crate::raft::database;
-use crate::raft::log_files::OnDamage;
-use crate::raft::log_store::LogStore;
-use crate::raft::snapshot_file::SnapshotFolder;
+use crate::membership::member_file::MemberFile;
 use crate::raft::state::{State, StateCell};
 use crate::raft::state_machine::StateMachine;
+use crate::raft::storage::database;
+use crate::raft::storage::log_files::OnDamage;
+use crate::raft::storage::log_store::LogStore;
+use crate::raft::storage::snapshot_file::SnapshotFolder;
 use crate::raft::types::{LogId, RaftMember, SnapshotMeta, StoredMembership};
-use crate::seal::Keyring;
+use crate::seal::{Keyring, autolock};
 
 /// Time limit for the new group to elect its only member.
 const ELECTION: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ const MIN_SPARE_BYTES: u64 = 4 << 20;
 const MAX_SPARE_BYTES: u64 = 64 << 20;
 
 #[derive(Debug)]
-pub(super) struct RoomyFile {
+pub(crate) struct RoomyFile {
     backend: FileBackend,
     file: File,
     /// Whether the disk had no space for the last allocation. The next sync tries again.
@@ -27,7 +27,7 @@ pub(super) struct RoomyFile {
 }
 
 impl RoomyFile {
-    pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
+    pub(crate) fn new(file: File) -> Result<Self, DatabaseError> {
         let backend = FileBackend::new(file.try_clone()?)?;
         let this = Self {
             backend,
@@ -109,7 +109,7 @@ impl StorageBackend for RoomyFile {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::database::system_disk;
+    use crate::raft::storage::database::system_disk;
 
     #[test]
     fn an_open_log_is_locked() {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::peers::PeerClient;
+use crate::raft::peers::PeerClient;
 
 /// Time for which a stream takes messages. A lasting one would miss new certificates and addresses, and make an idle
 /// connection send keep-alives.
@@ -25,7 +25,7 @@ struct Open {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct EntryStream(Mutex<Option<Open>>);
+pub(crate) struct EntryStream(Mutex<Option<Open>>);
 
 fn ended() -> Status {
     Status::aborted("the stream of entries has ended")
@@ -33,7 +33,7 @@ fn ended() -> Status {
 
 impl EntryStream {
     /// A failed or cancelled exchange drops the stream, so no message gets the answer of an earlier one.
-    pub(super) async fn exchange(
+    pub(crate) async fn exchange(
         self: Arc<Self>,
         mut client: PeerClient,
         message: RaftMessage,

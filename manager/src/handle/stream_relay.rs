@@ -10,7 +10,7 @@ use tonic::{Code, Response, Status, Streaming};
 use crate::dispatcher::logs::NOT_CONNECTED;
 use crate::dispatcher::streams::OPEN_TIMEOUT;
 use crate::inner::Inner;
-use crate::peers::Lane;
+use crate::raft::peers::Lane;
 
 impl Inner {
     pub(crate) async fn connect_node(&self, node: NodeId) -> Result<ByteStream, Failure> {
