@@ -21,6 +21,8 @@ use super::manifests::Manifests;
 use super::oci::Node;
 use super::reference::{AnyReference, Reference};
 use super::types::ImageRecord;
+use crate::document::Outline;
+use crate::platform::Platform;
 
 mod disk;
 
@@ -641,6 +643,35 @@ fn keep_only(digests: &mut OrdSet<Digest>, needed: &BTreeSet<Digest>) {
 
 pub(super) fn no_such_image(name: &str) -> Failure {
     Failure::new(ErrorKind::NotFound, format!("No such image: {name}"))
+}
+
+impl Outline {
+    pub(crate) fn of(image: &ImageEntry) -> Self {
+        image.document.stand_in.clone().unwrap_or_else(|| Self {
+            layers: Some(image.record.layers.iter().map(Digest::short).collect()),
+            platform: Some(image.record.platform().to_string()),
+        })
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        self.layers.is_none()
+    }
+
+    /// Returns the stand-in for the configuration.
+    pub(crate) fn document(&self) -> Document {
+        let platform = self
+            .platform
+            .as_deref()
+            .map_or_else(Platform::host, Platform::parse);
+        Document {
+            architecture: platform.architecture,
+            variant: platform.variant,
+            os: platform.os,
+            comment: "the configuration is damaged: run 'shoal image verify'".to_owned(),
+            stand_in: Some(self.clone()),
+            ..Document::default()
+        }
+    }
 }
 
 #[cfg(test)]

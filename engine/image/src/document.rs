@@ -6,7 +6,6 @@ use shoal_proto::time::Timestamp;
 
 use super::digest::Digest;
 use super::platform::Platform;
-use super::stand_in::Outline;
 use shoal_model::go_json::{self, JsonError};
 use shoal_model::{ContainerConfig, ImageConfig};
 
@@ -268,6 +267,14 @@ impl NewDocument<'_> {
 
 fn is_empty(value: &Value) -> bool {
     matches!(value, Value::Null) || value.as_str() == Some("")
+}
+
+/// What the catalog repeats of an image's configuration, in case that gets damaged.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Outline {
+    /// Short digests of the layers. Whole ones would make the catalog three times as long.
+    pub(crate) layers: Option<Vec<String>>,
+    pub(crate) platform: Option<String>,
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use shoal_proto::time::Timestamp;
 use crate::catalog::{Catalog, ImageEntry};
 use crate::content::ContentStore;
 use crate::digest::Digest;
-use crate::document::{Document, LONGEST_DOCUMENT};
+use crate::document::{Document, LONGEST_DOCUMENT, Outline};
 use crate::failure::{failed, invalid};
 use crate::inner::Inner;
 use crate::layer::stream::Limits;
@@ -25,7 +25,7 @@ use crate::layer::{LayerPin, LayerStore};
 use crate::reserve;
 use crate::signatures::SignatureFiles;
 use crate::snapshot::{SnapshotDriver, Snapshots};
-use crate::stand_in::{Outline, Spared};
+use crate::stand_in::Spared;
 use crate::types::ImageStoreOptions;
 
 /// Opens the store. The layers `kept` stay, even if nothing uses them.

@@ -8,53 +8,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use shoal_proto::error::{Failure, chain};
 
 use crate::catalog::{Catalog, ImageEntry};
 use crate::digest::Digest;
-use crate::document::Document;
 use crate::inner::Inner;
 use crate::layer::{LayerPin, LayerStore};
 use crate::open::read_document;
-use crate::platform::Platform;
-
-/// What the catalog repeats of an image's configuration, in case that gets damaged.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Outline {
-    /// Short digests of the layers. Whole ones would make the catalog three times as long.
-    layers: Option<Vec<String>>,
-    platform: Option<String>,
-}
-
-impl Outline {
-    pub(super) fn of(image: &ImageEntry) -> Self {
-        image.document.stand_in.clone().unwrap_or_else(|| Self {
-            layers: Some(image.record.layers.iter().map(Digest::short).collect()),
-            platform: Some(image.record.platform().to_string()),
-        })
-    }
-
-    pub(super) fn is_missing(&self) -> bool {
-        self.layers.is_none()
-    }
-
-    /// Returns the stand-in for the configuration.
-    pub(super) fn document(&self) -> Document {
-        let platform = self
-            .platform
-            .as_deref()
-            .map_or_else(Platform::host, Platform::parse);
-        Document {
-            architecture: platform.architecture,
-            variant: platform.variant,
-            os: platform.os,
-            comment: "the configuration is damaged: run 'shoal image verify'".to_owned(),
-            stand_in: Some(self.clone()),
-            ..Document::default()
-        }
-    }
-}
 
 /// The layers that stay for each image with a stand-in.
 #[derive(Default)]

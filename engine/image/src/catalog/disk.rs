@@ -24,9 +24,8 @@ use shoal_proto::time::Timestamp;
 
 use super::{Catalog, ImageEntry};
 use crate::digest::Digest;
-use crate::document::Document;
+use crate::document::{Document, Outline};
 use crate::reference::Reference;
-use crate::stand_in::Outline;
 
 /// Name of the catalog's file in the root directory of the store.
 const FILE: &str = "catalog.json";
