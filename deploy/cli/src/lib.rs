@@ -6,7 +6,7 @@
 //!   named after the command: `shoal volume` is `commands/volume.rs`.
 //! - `commands/service/create.rs` is a typical command: it declares the flags, builds the body of the
 //!   request in a pure function, sends the request and prints the result.
-//! - `commands/stack/send.rs` sends the image of a deployer, which `engine/image/src/sent.rs` takes.
+//! - `commands/stack/send.rs` sends the image of a deployer, which `engine/image/src/store/sent.rs` takes.
 //! - `parse/` holds shared flags and the parsers of their values. `parse/host.rs` selects the daemon.
 //! - Three crates beside this one do the rest: `client` speaks HTTP with the daemon, `render` prints,
 //!   and `fleet` works on machines through ssh.

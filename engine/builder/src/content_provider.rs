@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_image::bridge::Source;
 use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
+use shoal_image::tar::bridge::Source;
 use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::Failure;
 use shoal_registry::Artifact;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value};
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_proto::syntax::boolean;
 
 use crate::statement::{AttestedFiles, Statement};

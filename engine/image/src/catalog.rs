@@ -15,14 +15,13 @@ use shoal_proto::time::Timestamp;
 
 use super::content::ContentStore;
 use super::digest::Digest;
-use super::document::Document;
 use super::failure::invalid;
-use super::manifests::Manifests;
 use super::oci::Node;
 use super::reference::{AnyReference, Reference};
 use super::types::ImageRecord;
-use crate::document::Outline;
-use crate::platform::Platform;
+use crate::content::manifests::Manifests;
+use crate::oci::document::{Document, Outline};
+use crate::oci::platform::Platform;
 
 mod disk;
 
@@ -95,7 +94,7 @@ impl ImageEntry {
         }
     }
 
-    /// Returns whether the configuration is damaged (see `stand_in.rs`).
+    /// Returns whether the configuration is damaged (see `store/stand_in.rs`).
     pub(super) fn is_stand_in(&self) -> bool {
         self.document.stand_in.is_some()
     }

@@ -31,15 +31,16 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
-use crate::bridge;
 use crate::digest::{Digest, Hasher};
-use crate::document::LONGEST_DOCUMENT;
 use crate::layer::stream::Limits;
+use crate::oci::document::LONGEST_DOCUMENT;
+use crate::tar::bridge;
 use crate::types::ByteStream;
 
 mod follower;
 mod idle;
 mod ingest;
+pub(crate) mod manifests;
 
 pub use follower::Follower;
 pub use idle::Pause;

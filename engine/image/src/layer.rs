@@ -44,6 +44,7 @@ use super::folders::{open_or_make, remove_leftover};
 pub mod apply;
 mod damage;
 mod members;
+pub mod pack;
 pub mod path;
 pub mod recipe;
 mod software;

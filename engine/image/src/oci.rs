@@ -1,6 +1,9 @@
 //! The documents that describe images outside this store: the index and the manifest of the OCI
 //! image specification, their older forms of Docker, and the `manifest.json` of Docker's archives.
 
+pub mod document;
+pub mod platform;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -8,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use shoal_model::ImageDescriptor;
 use shoal_model::go_json::{self, JsonError};
 
+use self::platform::Platform;
 use super::digest::Digest;
-use super::platform::Platform;
 
 /// Media types of the documents and layers that `docker save` writes.
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";

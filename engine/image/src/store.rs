@@ -1,6 +1,22 @@
 //! [`ImageStore`], the entry point of this crate. Most methods only call functions of other
 //! modules.
 
+pub mod commit;
+mod import;
+pub(crate) mod inner;
+mod load;
+mod open;
+pub mod packed;
+pub(crate) mod remove;
+mod save;
+pub mod sent;
+mod show;
+pub(crate) mod signatures;
+mod stand_in;
+mod variant;
+pub(crate) mod verify;
+pub mod workspace;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -15,27 +31,26 @@ use shoal_model::{
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-use crate::compress::{LayerForm, OnLayer};
+use self::inner::Inner;
+use self::open::reserve;
+use self::packed::compress::{LayerForm, OnLayer};
+use self::packed::{PackedImage, PulledImage, Scope, compress, dropped, offer};
+use self::remove::prune;
+use self::verify::scrub::Finding;
+use self::verify::{Damage, Depth, scrub};
+use self::workspace::{AddedImage, BuiltImage, Packing};
 use crate::content::{ContentPin, ContentStore, Pause};
 use crate::digest::Digest;
-use crate::inner::Inner;
 use crate::layer::LayerStore;
 use crate::layer::stream::Limits;
 use crate::oci::Descriptor;
-use crate::packed::{PackedImage, PulledImage, Scope};
-use crate::platform::Platform;
+use crate::oci::platform::Platform;
 use crate::reference::Reference;
-use crate::scrub::Finding;
 use crate::snapshot::{MountedRoot, SnapshotDriver, Snapshots};
+use crate::tar::bridge;
 use crate::types::{
     ByteStream, ImageObserver, ImageRecord, ImageRemoveOptions, ImageStoreOptions, ImageUsers,
     ImportRequest, LayersUsage, ProgressStream,
-};
-use crate::verify::{Damage, Depth};
-use crate::workspace::{AddedImage, BuiltImage, Packing};
-use crate::{
-    bridge, commit, compress, dropped, import, load, offer, open, packed, prune, reserve, save,
-    scrub, show, stand_in, variant, verify, workspace,
 };
 
 /// The images of this node. Clones are cheap and share the same store.

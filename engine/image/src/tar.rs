@@ -13,6 +13,7 @@
 
 use std::io::{self, BufRead};
 
+pub mod bridge;
 mod header;
 mod pax;
 mod sparse;

@@ -12,7 +12,7 @@ use shoal_kit::clock::Clock;
 use shoal_proto::time::Timestamp;
 
 use super::digest::Digest;
-use super::platform::Platform;
+use crate::oci::platform::Platform;
 use shoal_model::{ImageConfig, ProgressMessage};
 
 /// Content of an archive as an async stream of bytes.

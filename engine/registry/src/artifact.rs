@@ -5,8 +5,8 @@ use std::sync::Arc;
 use shoal_image::Digest;
 use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
-use shoal_image::packed::PackedBlob;
 use shoal_image::reference::Reference;
+use shoal_image::store::packed::PackedBlob;
 use shoal_proto::error::Failure;
 
 use crate::client::Manifest;

@@ -12,7 +12,7 @@ use http::header::{
 use http::{Method, StatusCode};
 use reqwest::{Body, Response, Url};
 use shoal_image::Digest;
-use shoal_image::document::LONGEST_DOCUMENT;
+use shoal_image::oci::document::LONGEST_DOCUMENT;
 use shoal_image::oci::{DOCKER_INDEX, DOCKER_MANIFEST, Descriptor, INDEX, MANIFEST};
 use shoal_kit::call_format;
 use shoal_proto::error::Failure;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_image::Digest;
-use shoal_image::document::Document;
+use shoal_image::oci::document::Document;
 use shoal_image::oci::{Descriptor, Node, is_image, media_type_of};
 use shoal_image::reference::Reference;
 use shoal_proto::error::{Failure, chain};

@@ -1,10 +1,10 @@
 //! Finds out what the servers of a registry have for a reference, and selects the image for the wanted
 //! platform.
 
-use shoal_image::document::Document;
 use shoal_image::layer::stream::Limits;
+use shoal_image::oci::document::Document;
+use shoal_image::oci::platform::Platform;
 use shoal_image::oci::{Descriptor, Node, is_image};
-use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::{Failure, chain};

@@ -86,7 +86,7 @@ impl Operation {
         credentials: Credentials,
         with_mirrors: bool,
     ) -> Result<Self, Failure> {
-        if domain == shoal_image::sent::DOMAIN {
+        if domain == shoal_image::store::sent::DOMAIN {
             return Err(Failure::not_found(format!(
                 "{domain}/{path} is in no registry: 'shoal stack deploy' sends such images to a manager"
             )));

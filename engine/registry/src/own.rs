@@ -2,8 +2,8 @@
 //! in the same way, so an image usually has the same digest everywhere. It has another one where a layer
 //! came from a registry, because then the registry's form counts.
 
+use shoal_image::oci::platform::Platform;
 use shoal_image::oci::{Descriptor, Node};
-use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_kit::blocking;
 use shoal_proto::error::Failure;

@@ -6,7 +6,8 @@
 use shoal_image::digest::Hasher;
 use shoal_image::oci::Descriptor;
 use shoal_image::reference::Reference;
-use shoal_image::{Digest, ImageStore, sent};
+use shoal_image::store::sent;
+use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::Failure;
 use tokio::time::timeout;
 

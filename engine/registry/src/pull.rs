@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use shoal_image::content::ContentPin;
-use shoal_image::packed::PulledImage;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
+use shoal_image::store::packed::PulledImage;
 use shoal_image::{Damage, Depth, ProgressStream};
 use shoal_kit::blocking;
 use shoal_model::ProgressMessage;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use shoal_image::packed::{Excerpt, PackedBlob, PackedImage, Scope};
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
+use shoal_image::store::packed::{Excerpt, PackedBlob, PackedImage, Scope};
 use shoal_image::{Digest, ProgressStream};
 use shoal_kit::blocking;
 use shoal_model::{ProgressMessage, PushResult};

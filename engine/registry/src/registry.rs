@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::StreamExt;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore, ImportRequest, ProgressStream};
 use shoal_proto::error::Failure;
@@ -63,7 +63,7 @@ pub struct PushRequest {
     /// Digest of the manifest to push without a tag; `None` pushes tags.
     pub digest: Option<shoal_image::Digest>,
     /// Content to push under the name, which may belong to another image by now; `None` pushes the named image.
-    pub content: Option<Arc<shoal_image::packed::PackedImage>>,
+    pub content: Option<Arc<shoal_image::store::packed::PackedImage>>,
     /// Platform to push of an image for several platforms; `None` pushes all that are stored.
     pub platform: Option<Platform>,
     pub credentials: Credentials,

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use shoal_image::Digest;
 use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_proto::error::Failure;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use shoal_image::content::ContentPin;
 use shoal_image::oci::Descriptor;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_proto::error::Failure;
 
 use crate::credentials::Credentials;

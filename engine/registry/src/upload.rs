@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use reqwest::{Body, Url};
 use shoal_image::Digest;
-use shoal_image::packed::PackedBlob;
 use shoal_image::reference::Reference;
+use shoal_image::store::packed::PackedBlob;
 use tokio::time::Instant;
 
 use crate::client::{Repository, Upload, pause_after};

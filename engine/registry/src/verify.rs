@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::StreamExt;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::{Damage, Depth, Digest, ImageStore, ProgressStream};
 use shoal_model::{ImageListOptions, ProgressMessage};
 use shoal_proto::error::{ErrorKind, Failure};

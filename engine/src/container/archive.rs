@@ -26,7 +26,7 @@ use super::file_access::{self, ContainerFiles};
 use super::instance::Container;
 use super::record::{MountKind, Record};
 use crate::engine::Inner;
-use shoal_image::bridge::{QUEUE, Sink, Source};
+use shoal_image::tar::bridge::{QUEUE, Sink, Source};
 use shoal_image::{ByteStream, layer};
 use shoal_runtime::user;
 
@@ -38,7 +38,7 @@ pub use stat::PathStat;
 
 use extract::Extraction;
 use path::AskedPath;
-use shoal_image::pack::{Packer, XattrFilter};
+use shoal_image::layer::pack::{Packer, XattrFilter};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExtractOptions {

@@ -10,7 +10,7 @@ use super::lifecycle::Phase;
 use super::{merge, stop};
 use crate::engine::Inner;
 use shoal_image::Digest;
-use shoal_image::commit::NewImageRequest;
+use shoal_image::store::commit::NewImageRequest;
 use shoal_model::{ContainerConfig, ImageConfig};
 
 /// Parameters of a commit.

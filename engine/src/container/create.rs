@@ -15,7 +15,7 @@ use super::{defaults, files, fills, image_mounts, links, merge, mounts, names, n
 use crate::engine::{Inner, volumes};
 use crate::volume::LOCAL;
 use shoal_host::options::EngineOptions;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
 use shoal_image::{Digest, ImageRecord};
 use shoal_model::{CreateRequest, CreateResponse, HostConfig, VolumeCreate};

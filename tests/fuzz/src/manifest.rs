@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shoal_image::document::Document;
+use shoal_image::oci::document::Document;
 use shoal_image::oci::{Node, media_type_of};
 
 fuzz_target!(|bytes: &[u8]| {

@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use serde_json::{Value, json};
 use shoal_engine::builder::cache::prune::{Limits, PruneRequest};
 use shoal_engine::builder::cache::{Usage, collect, filter};
-use shoal_engine::image::bridge;
+use shoal_engine::image::tar::bridge;
 use shoal_proto::error::Failure;
 
 use super::images::byte_stream;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json as value};
-use shoal_engine::image::platform::Platform;
+use shoal_engine::image::oci::platform::Platform;
 use shoal_engine::registry::Distribution;
 use shoal_operations::tags::{Answer, Found, Scope, ask, look_up, tag_and_digest};
 use shoal_proto::object::image::ImageDescriptor;

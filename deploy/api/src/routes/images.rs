@@ -11,7 +11,7 @@ use http_body_util::BodyStream;
 use serde::Serialize;
 use serde_json::json as value;
 use shoal_engine::container::ListOptions;
-use shoal_engine::image::platform::Platform;
+use shoal_engine::image::oci::platform::Platform;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::{ByteStream, ImageRemoveOptions, ImportRequest};
 use shoal_engine::model::{ImageListOptions, ImageSummary, ProgressMessage};

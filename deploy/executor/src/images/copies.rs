@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
-use shoal_engine::image::sent;
+use shoal_engine::image::store::sent;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
 use tokio::sync::{Notify, watch};

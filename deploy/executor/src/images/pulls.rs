@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
 use shoal_engine::image::Digest;
-use shoal_engine::image::platform::Platform;
+use shoal_engine::image::oci::platform::Platform;
 use shoal_engine::image::reference::{AnyReference, Reference};
 use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry};
 use shoal_kit::blocking;

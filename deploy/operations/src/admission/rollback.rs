@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
-use shoal_engine::image::sent;
+use shoal_engine::image::store::sent;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::cluster::images::has_copy;
 use shoal_manager_core::services::revision;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_engine::Engine;
-use shoal_engine::image::platform::Platform;
+use shoal_engine::image::oci::platform::Platform;
 use shoal_engine::image::reference::Reference;
-use shoal_engine::image::sent;
+use shoal_engine::image::store::sent;
 use shoal_engine::registry::{Credentials, Distribution, FindRequest, Located};
 use shoal_engine::sbom::Software;
 use shoal_manager::ManagerHandle;

@@ -4,7 +4,7 @@
 
 use shoal_api_types::capability::full_name;
 use shoal_engine::image::reference::Reference;
-use shoal_engine::image::sent;
+use shoal_engine::image::store::sent;
 use shoal_engine::runtime::capabilities;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::StackRequest;

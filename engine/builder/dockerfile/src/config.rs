@@ -3,7 +3,7 @@
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
-use shoal_image::document::HistoryEntry;
+use shoal_image::oci::document::HistoryEntry;
 use shoal_model::{ImageConfig, go_json, null_as_default};
 
 use crate::Error;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use prost::Message;
 use serde_json::{Map, Value, json};
 use shoal_buildkit::pb;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::{Digest, StepLayers};
 use shoal_proto::syntax::boolean;
 use shoal_proto::time::Timestamp;

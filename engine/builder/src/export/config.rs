@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use shoal_image::layer::LayerPin;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::tar::write::END;
 use shoal_image::{BuiltImage, Digest};
 use shoal_proto::time::Timestamp;

@@ -97,7 +97,7 @@ fn change(source: impl Read, output: &mut impl Write, epoch: i64) -> io::Result<
 #[cfg(test)]
 mod tests {
     use shoal_image::ImageStoreOptions;
-    use shoal_image::workspace::Workspace;
+    use shoal_image::store::workspace::Workspace;
     use shoal_kit::clock::SystemClock;
 
     use super::*;

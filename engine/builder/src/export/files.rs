@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_buildkit::pb;
-use shoal_image::pack::{Packer, XattrFilter};
-use shoal_image::{Digest, bridge};
+use shoal_image::Digest;
+use shoal_image::layer::pack::{Packer, XattrFilter};
+use shoal_image::tar::bridge;
 use tokio_util::io::StreamReader;
 
 use super::epoch::limit_times;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use shoal_image::packed::PackedImage;
+use shoal_image::store::packed::PackedImage;
 
 use crate::session::{ClientStore, Session};
 use crate::{BuildError, Services};

@@ -1,6 +1,6 @@
 //! Options of outputs that are images, in the registry, in an archive or on this node.
 
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Annotations, BuiltImage, Compression, LayerForm, Packing};
 

@@ -7,7 +7,7 @@ use prost::Message;
 use shoal_buildkit::control::VertexWarning;
 use shoal_buildkit::pb;
 use shoal_dockerfile::{Error, Outcome, Request, Target, Warning};
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_syntax::{parse, text};
 
 use super::host::BuildHost;

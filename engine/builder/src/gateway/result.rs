@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Map;
 use shoal_buildkit::gateway::result::Result as Outcome;
 use shoal_buildkit::{gateway, pb};
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 
 use super::Bridge;
 use crate::BuildError;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_buildkit::pb;
 use shoal_buildkit::types::{BuildkitVersion, GcPolicy, WorkerRecord};
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 
 use crate::Services;
 use crate::cache::collect;

@@ -9,7 +9,7 @@ use prost::Message;
 use shoal_buildkit::pb;
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_image::ImageStore;
-use shoal_image::workspace::Workspace;
+use shoal_image::store::workspace::Workspace;
 
 use super::merge::position;
 use super::{Operation, StepContext, file};

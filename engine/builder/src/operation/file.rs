@@ -14,7 +14,7 @@ use prost::Message;
 use shoal_buildkit::pb;
 use shoal_buildkit::pb::file_action::Action;
 use shoal_engine_sys::fs::{Directory, Metadata};
-use shoal_image::workspace::Workspace;
+use shoal_image::store::workspace::Workspace;
 use shoal_image::{Digest, ImageStore};
 use tokio_util::sync::CancellationToken;
 

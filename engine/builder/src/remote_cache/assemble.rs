@@ -193,7 +193,7 @@ fn invalid(error: &serde_json::Error) -> BuildError {
 }
 
 fn unpacked_layers(config: &[u8]) -> Result<Vec<Digest>, BuildError> {
-    let document = shoal_image::document::Document::parse(config);
+    let document = shoal_image::oci::document::Document::parse(config);
     let document = document.map_err(|error| Failure::invalid(chain(&error)))?;
     Ok(document.layers().to_vec())
 }

@@ -24,7 +24,7 @@ use shoal_proto::time::Timestamp;
 
 use super::{Catalog, ImageEntry};
 use crate::digest::Digest;
-use crate::document::{Document, Outline};
+use crate::oci::document::{Document, Outline};
 use crate::reference::Reference;
 
 /// Name of the catalog's file in the root directory of the store.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::bridge::copy_out;
+use crate::tar::bridge::copy_out;
 
 /// Number of bytes that one read takes from the file.
 const CHUNK: usize = 256 * 1024;

@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
 use super::members;
-use crate::bridge::copy_out;
 use crate::digest::{Digest, Hasher};
+use crate::tar::bridge::copy_out;
 
 /// Size in bytes of the chunks that the threads exchange.
 const CHUNK: usize = 256 * 1024;

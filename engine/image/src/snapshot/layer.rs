@@ -7,7 +7,7 @@ use std::path::Path;
 use shoal_engine_sys::fs::{self, Directory};
 
 use super::diff::{Changed, DELETED};
-use crate::pack::{Packer, XattrFilter};
+use crate::layer::pack::{Packer, XattrFilter};
 use shoal_host::remap::IdMap;
 
 /// Writes the changed files of `upper` to an archive. A deleted file becomes a whiteout.

@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use serde_json::Value;
 use shoal_image::ImageRemoveOptions;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_model::{ImageListOptions, ManifestKind};
 
 use super::support::{Fixture, archive, stream};

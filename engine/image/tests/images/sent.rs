@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_image::reference::Reference;
-use shoal_image::{BuiltImage, Digest, sent};
+use shoal_image::store::sent;
+use shoal_image::{BuiltImage, Digest};
 use shoal_proto::id::ClusterId;
 
 use super::support::{Fixture, archive, stream};

@@ -13,7 +13,7 @@ use shoal_engine_sys::fs::{self, Directory, attribute, handle_path, set_attribut
 use shoal_host::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
 use shoal_image::layer::LayerPin;
 use shoal_image::layer::stream::Limits;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::snapshot::SnapshotDriver;
 use shoal_image::{
@@ -612,7 +612,12 @@ async fn builds_that_differ_in_another_platform_each_keep_theirs() {
         store.tag(&index.to_string(), "copy", &tag).await.unwrap();
         let name = Reference::parse(&format!("copy:{tag}")).unwrap();
         let packed = store
-            .packed_with(&name, None, shoal_image::packed::Scope::Stored, &|_, _| {})
+            .packed_with(
+                &name,
+                None,
+                shoal_image::store::packed::Scope::Stored,
+                &|_, _| {},
+            )
             .unwrap();
         assert_eq!(packed.manifests.last().unwrap().0.digest, *index);
     }

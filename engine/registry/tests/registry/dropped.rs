@@ -1,7 +1,7 @@
 //! Packed layers that a node does not keep, because a registry has them.
 
 use shoal_image::ByteStream;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_registry::{Credentials, Peer, PullRequest, PushRequest, RegistryOptions, VerifyRequest};
 

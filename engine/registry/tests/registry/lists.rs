@@ -63,7 +63,7 @@ async fn a_list_takes_its_images_along() {
     // The result is an image like any other.
     let pull = shoal_registry::PullRequest {
         name: server.name("list:1"),
-        platform: Some(shoal_image::platform::Platform::parse("linux/arm64")),
+        platform: Some(shoal_image::oci::platform::Platform::parse("linux/arm64")),
         ..Default::default()
     };
     messages(node.registry.pull(pull).await).await.unwrap();

@@ -2,8 +2,8 @@
 
 use futures::StreamExt;
 use serde_json::{Value, json};
+use shoal_image::oci::platform::Platform;
 use shoal_image::oci::{self, INDEX};
-use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{ByteStream, ImageRemoveOptions, ImageStore};
 use shoal_model::{Filters, ImageListOptions, ManifestKind, ManifestSummary};

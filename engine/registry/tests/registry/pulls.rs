@@ -3,7 +3,7 @@
 use serde_json::json;
 use shoal_image::Digest;
 use shoal_image::oci::INDEX;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_registry::{PullRequest, RegistryOptions};
 
 use super::node::{Node, layer, lines, messages, noise, options, packed, tar};

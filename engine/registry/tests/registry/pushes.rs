@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 use shoal_image::oci::{INDEX, MANIFEST};
-use shoal_image::packed::Scope;
 use shoal_image::reference::Reference;
+use shoal_image::store::packed::Scope;
 use shoal_image::{BuiltImage, ByteStream, ImportRequest, Packing};
 use shoal_registry::PushRequest;
 
@@ -173,7 +173,7 @@ async fn the_digest_of_one_pushed_platform_names_no_other() {
     for architecture in architectures {
         let request = PushRequest {
             name: name.clone(),
-            platform: Some(shoal_image::platform::Platform::parse(&format!(
+            platform: Some(shoal_image::oci::platform::Platform::parse(&format!(
                 "linux/{architecture}"
             ))),
             ..PushRequest::default()
@@ -270,7 +270,7 @@ async fn one_platform_of_an_index_can_be_pushed_and_saved() {
     let name = server.name("app:1");
     let request = shoal_registry::PullRequest {
         name: name.clone(),
-        platform: Some(shoal_image::platform::Platform::parse("linux/amd64")),
+        platform: Some(shoal_image::oci::platform::Platform::parse("linux/amd64")),
         ..Default::default()
     };
     super::node::messages(node.registry.pull(request).await)

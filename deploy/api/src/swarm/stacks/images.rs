@@ -1,8 +1,8 @@
-//! Routes by which a client sends the images of a stack. `engine/image/src/sent.rs` keeps the stacks apart.
+//! Routes by which a client sends the images of a stack. `engine/image/src/store/sent.rs` keeps the stacks apart.
 
 use std::sync::Arc;
 
-use shoal_engine::image::sent;
+use shoal_engine::image::store::sent;
 
 use crate::context::Context;
 use crate::request::Request;

@@ -1,7 +1,7 @@
 //! Platforms as Dockerfiles write them: `linux/arm64`, `arm/v7`, `x86_64`.
 
 use shoal_buildkit::pb;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_proto::syntax::platform::host_architecture;
 
 use crate::Error;

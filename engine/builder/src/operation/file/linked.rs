@@ -14,7 +14,7 @@ use shoal_buildkit::pb::file_action::Action;
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_image::ImageStore;
 use shoal_image::layer::apply::is_allowed;
-use shoal_image::workspace::Workspace;
+use shoal_image::store::workspace::Workspace;
 use shoal_proto::error::Failure;
 use tokio_util::sync::CancellationToken;
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
-use shoal_image::platform::Platform;
+use shoal_image::oci::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageRecord};
 use shoal_proto::error::{ErrorKind, Failure};

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use shoal_engine_sys::fs::{Directory, FileKind};
 use shoal_host::remap::IdMap;
 use shoal_image::layer::apply::{Existing, Target, apply};
+use shoal_image::layer::pack::{Packer, XattrFilter};
 use shoal_image::layer::stream::Limits;
-use shoal_image::pack::{Packer, XattrFilter};
 use shoal_image::tar::NoTap;
 use shoal_proto::error::{Failure, chain};
 

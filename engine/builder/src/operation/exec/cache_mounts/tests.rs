@@ -1,6 +1,6 @@
 use futures::FutureExt;
 use shoal_image::ImageStoreOptions;
-use shoal_image::pack::{Packer, XattrFilter};
+use shoal_image::layer::pack::{Packer, XattrFilter};
 use shoal_kit::clock::ManualClock;
 
 use super::*;
