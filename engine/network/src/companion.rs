@@ -29,3 +29,6 @@ mod tunnel;
 pub(crate) use client::Companion;
 pub use server::main;
 pub(crate) use sync::run;
+
+/// Name under which the transit namespace is bound. No container has this id.
+pub(crate) const TRANSIT_FILE: &str = "transit";

@@ -87,3 +87,10 @@ impl Collected {
         }
     }
 }
+
+/// Returns the error for a link that disappeared right after its creation.
+pub(crate) fn vanished(name: &str) -> NetworkError {
+    NetworkError::io(format!("find link {name} right after creating it"))(
+        std::io::ErrorKind::NotFound.into(),
+    )
+}

@@ -15,7 +15,8 @@ use shoal_host::options::LocalNetworkOptions;
 use shoal_kit::clock::Clock;
 
 use crate::error::{NetworkError, Result};
-use crate::host_table::HostTable;
+use crate::rules::bridge_sets::BridgeSets;
+use crate::rules::mesh::{MeshBalancers, MeshTable};
 use crate::types::NetworkOptions;
 
 const DEFAULT_EXEC_ROOT: &str = "/run/shoal";
@@ -136,4 +137,25 @@ fn hash(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
     })
+}
+
+/// The daemon's table, with the values from which it was last built.
+#[derive(Debug)]
+pub(crate) struct HostTable {
+    pub table: Table,
+    /// The elements for IPv4 and for IPv6.
+    pub(crate) bridge_sets: [BridgeSets; 2],
+    pub(crate) balancers: [MeshBalancers; 2],
+    pub(crate) mesh: [MeshTable; 2],
+}
+
+impl HostTable {
+    pub(crate) fn new(table: Table) -> Self {
+        Self {
+            table,
+            bridge_sets: Default::default(),
+            balancers: Default::default(),
+            mesh: Default::default(),
+        }
+    }
 }

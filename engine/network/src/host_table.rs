@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::conntrack;
-use shoal_engine_sys::nft::Table;
 use shoal_proto::spec::Protocol;
 
 use super::core::Core;
@@ -13,32 +12,11 @@ use super::definition::{Bridge, LocalNetwork};
 use super::error::Result;
 use super::mesh;
 use super::ports::PortKey;
-use super::rules::bridge_sets::BridgeSets;
 use super::rules::host::{BridgeRules, HostRules};
-use super::rules::mesh::{MeshBalancers, MeshTable, lost_backends};
+use super::rules::mesh::lost_backends;
 use super::state::{State, rotation};
 use super::types::PublishedPort;
-
-/// The daemon's table, with the values from which it was last built.
-#[derive(Debug)]
-pub(super) struct HostTable {
-    pub table: Table,
-    /// The elements for IPv4 and for IPv6.
-    bridge_sets: [BridgeSets; 2],
-    balancers: [MeshBalancers; 2],
-    mesh: [MeshTable; 2],
-}
-
-impl HostTable {
-    pub(super) fn new(table: Table) -> Self {
-        Self {
-            table,
-            bridge_sets: Default::default(),
-            balancers: Default::default(),
-            mesh: Default::default(),
-        }
-    }
-}
+use crate::host::HostTable;
 
 /// Returns the settings of a bridge for the rules of one IP version; `None` if it needs no such rules.
 fn bridge_rules(

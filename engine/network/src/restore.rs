@@ -15,7 +15,7 @@ use super::mesh::ROUTER_FILE;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::shaper::SHAPER_PREFIX;
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord};
-use super::tunnel::TRANSIT_FILE;
+use crate::companion::TRANSIT_FILE;
 
 impl Core {
     /// Takes over the networks of an earlier daemon: sandboxes, DNS servers, host ports and overlay

@@ -30,11 +30,11 @@ use super::addresses::parse_mac;
 use super::core::Core;
 use super::definition::{Bridge, GATEWAY_NETWORK};
 use super::error::{Collected, NetworkError, Result};
-use super::overlay::device::vanished;
 use super::shaper::SHAPER_PREFIX;
 use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
 use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
+use crate::error::vanished;
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
 pub(super) const OVERLAY_PREFIX: &str = "overlay-";

@@ -32,10 +32,9 @@ use shoal_proto::network::bandwidth::Bandwidth;
 
 use self::device::Shaper;
 use self::plan::{Step, Wanted, outer_name, plan};
-use crate::error::{NetworkError, Result};
+use crate::error::{NetworkError, Result, vanished};
 use crate::host::Host;
 use crate::overlay::Overlays;
-use crate::overlay::device::vanished;
 use crate::state::{Endpoint, SandboxRecord, Target};
 
 /// Name prefix of the files to which the namespaces of shapers are bound.

@@ -22,7 +22,7 @@ pub(crate) use shoal_wireguard::plan::Peer;
 use self::device::Device;
 use self::keys::Keys;
 pub(crate) use self::transit::Transit;
-use crate::companion::Companion;
+use crate::companion::{Companion, TRANSIT_FILE};
 use crate::disk::Disk;
 use crate::error::{Collected, NetworkError, Result};
 use crate::host::Host;
@@ -33,8 +33,6 @@ mod kernel;
 mod keys;
 mod transit;
 
-/// Name under which the transit namespace is bound. No container has this id.
-pub(crate) const TRANSIT_FILE: &str = "transit";
 /// Name of the device. Old kernels require that the host has no link with this name either.
 const DEVICE: &str = "shoal-wg";
 

@@ -13,10 +13,9 @@ use super::plan::{self, Action, Observed, Wanted};
 use crate::addresses::{last_bytes, mac_of};
 use crate::core::Core;
 use crate::definition::Bridge;
-use crate::error::Result;
+use crate::error::{Result, vanished};
 use crate::host::settings::has_ipv6;
 use crate::layout::Subnet;
-use crate::overlay::device::vanished;
 
 fn wanted(bridge: &Bridge) -> Wanted {
     let is_on_link = |subnet: &&Subnet| match subnet.version() {

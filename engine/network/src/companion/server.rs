@@ -14,8 +14,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use self::tables::Tables;
+use super::TRANSIT_FILE;
 use super::protocol::{Request, Response, SOCKET_FILE, receive, send};
-use crate::tunnel::TRANSIT_FILE;
 
 mod tables;
 mod tunnel;

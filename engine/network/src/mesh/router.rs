@@ -13,8 +13,8 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::{Table, Verified};
 
 use crate::core::SANDBOX_TABLE;
-use crate::error::{NetworkError, Result};
-use crate::overlay::device::{BRIDGE, Overlay, vanished};
+use crate::error::{NetworkError, Result, vanished};
+use crate::overlay::device::{BRIDGE, Overlay};
 use crate::rules::router::{HOST_LINK, MESH_LINK, ruleset};
 
 #[derive(Debug)]

@@ -10,8 +10,7 @@ use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::id::NodeId;
 
-use crate::error::Result;
-use crate::overlay::device::vanished;
+use crate::error::{Result, vanished};
 use crate::rules::way_back::WayBack;
 use crate::state::{Endpoint, SandboxRecord, State};
 use crate::types::{ClusterNetwork, OverlayAttachment};

@@ -13,7 +13,7 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_proto::object::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 
 use super::plan::{Device, Observed};
-use crate::error::{NetworkError, Result};
+use crate::error::{NetworkError, Result, vanished};
 
 pub(crate) const BRIDGE: &str = "br0";
 const PLAIN_DEVICE: &str = "vxlan0";
@@ -328,11 +328,4 @@ fn ensure_bridge(route: &mut NetlinkSocket, mtu: u32, group: u32) -> Result<u32>
     Ok(link::find(route, BRIDGE)?
         .ok_or_else(|| vanished(BRIDGE))?
         .index)
-}
-
-/// Returns the error for a link that disappeared right after its creation.
-pub fn vanished(name: &str) -> NetworkError {
-    NetworkError::io(format!("find link {name} right after creating it"))(
-        std::io::ErrorKind::NotFound.into(),
-    )
 }

@@ -5,8 +5,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::network::bandwidth::Bandwidth;
 
 use crate::core::Core;
-use crate::error::{Collected, Result};
-use crate::overlay::device::vanished;
+use crate::error::{Collected, Result, vanished};
 use crate::state::{Endpoint, SandboxRecord, State, Target, no_sandbox};
 
 impl Core {

@@ -12,8 +12,7 @@ use crate::addresses::{format_mac, is_host, mac_of, parse_mac};
 use crate::core::Core;
 use crate::definition::GATEWAY_NETWORK;
 use crate::endpoint_addresses::EndpointAddress;
-use crate::error::{NetworkError, Result};
-use crate::overlay::device::vanished;
+use crate::error::{NetworkError, Result, vanished};
 use crate::state::{Endpoint, State, Target};
 use crate::types::{EndpointInfo, EndpointOptions, OverlayAttachment, PortPublish};
 

@@ -9,8 +9,7 @@ use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, link};
 use shoal_engine_sys::netns::{self, Namespace};
 
 use super::plan::{OPEN_MTU, Observed, ObservedLink};
-use crate::error::{NetworkError, Result};
-use crate::overlay::device::vanished;
+use crate::error::{NetworkError, Result, vanished};
 use crate::sandbox::rebind;
 
 const LOOPBACK: u32 = 1;

@@ -5,8 +5,8 @@ use shoal_wireguard::plan::{Settings, plan};
 use shoal_wireguard::{PrivateKey, PublicKey};
 
 use super::kernel::Kernel;
-use super::{Desired, TRANSIT_FILE, Transit, fallback};
-use crate::companion::Companion;
+use super::{Desired, Transit, fallback};
+use crate::companion::{Companion, TRANSIT_FILE};
 use crate::error::Result;
 use crate::host::Host;
 

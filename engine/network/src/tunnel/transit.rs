@@ -13,8 +13,7 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::Table;
 
 use super::DEVICE;
-use crate::error::{NetworkError, Result};
-use crate::overlay::device::vanished;
+use crate::error::{NetworkError, Result, vanished};
 
 /// The namespace in which the VXLAN devices of encrypted networks have their sockets.
 #[derive(Debug)]
