@@ -1,6 +1,9 @@
 //! Selects subnets for networks and addresses for containers. The functions are pure: the addresses
 //! in use are arguments.
 
+pub(crate) mod gateway_mode;
+pub(crate) mod layout;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,6 +1,9 @@
 //! Applies the overlay networks of the cluster to the kernel.
 
+mod ended;
+pub(crate) mod instances;
 mod mesh;
+pub(crate) mod probe;
 mod usurped;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +21,6 @@ use shoal_proto::network::subnets::overlap;
 use shoal_proto::object::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 
 use super::addresses::overlay_subnets;
-use super::core::Core;
 use super::error::{Collected, Result};
 use super::host::settings::has_ipv6;
 use super::mesh::{INGRESS_PORT, Ingress};
@@ -28,6 +30,7 @@ use super::overlay::plan::{Action, Desired, Device, Observed, desired_device, pl
 use super::sandbox::OVERLAY_PREFIX;
 use super::state::{Endpoint, Target, own_names};
 use super::types::{ClusterNetwork, ClusterNetworkState};
+use crate::state::core::Core;
 
 /// Maximum number of sandboxes that are updated one after the other. If there are more,
 /// [`SYNC_THREADS`] threads update them.

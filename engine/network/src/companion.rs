@@ -20,7 +20,9 @@
 //!   nothing. A node without containers still passes connections of the routing mesh on.
 
 mod client;
+pub(crate) mod ports;
 mod protocol;
+mod relay;
 mod server;
 mod stray;
 mod sync;

@@ -1,5 +1,11 @@
 //! The controller, through which the engine uses the networks of this node.
 
+pub(crate) mod data_path;
+mod host_table;
+pub(crate) mod repair;
+mod restore;
+mod teardown;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -15,8 +21,7 @@ use shoal_proto::network::bandwidth::Bandwidth;
 use shoal_proto::spec::{PortScope, Protocol};
 use tokio::task::AbortHandle;
 
-use super::core::Core;
-use super::definition::GATEWAY_NETWORK;
+use super::companion;
 use super::error::Result as NetworkResult;
 use super::mesh::HostAddresses;
 use super::state::Target;
@@ -24,7 +29,10 @@ use super::types::{
     ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions, NetworkStatus,
     OverlayAttachment, PortPublish, Sandbox, SandboxOptions, SandboxUser,
 };
-use super::{companion, files, inspect, repair};
+use crate::dns::files;
+use crate::local::definition::GATEWAY_NETWORK;
+use crate::local::inspect;
+use crate::state::core::Core;
 use shoal_model::Filters;
 use shoal_model::network::{
     NetworkContainer, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworksPruneReport,
@@ -56,7 +64,7 @@ impl NetworkController {
         let every = options.resync;
         let open = move || {
             let core = Core::new(options)?;
-            core.host.enter(crate::neighbours::raise_limits)?;
+            core.host.enter(crate::host::neighbours::raise_limits)?;
             core.take_over()?;
             Ok(core)
         };

@@ -13,6 +13,7 @@
 //!   name servers. They are not forwarded if the container is on internal networks only.
 
 pub mod answer;
+pub(crate) mod files;
 pub mod forward;
 pub mod server;
 pub mod zone;

@@ -1,6 +1,9 @@
 //! The network namespace of the host, with the daemon's sockets and names in it.
 
+pub(crate) mod half_closed;
+pub(crate) mod neighbours;
 pub(crate) mod settings;
+mod underlay;
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;

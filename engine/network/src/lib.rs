@@ -17,11 +17,11 @@
 //! ## Other entry points
 //! - A client connects to a name or a published port: `rules.rs`, `mesh.rs` and `companion.rs`.
 //! - A task answers a client whose address it sees: `rules/way_back.rs`.
-//! - A task joins a macvlan network or a bridge of the cluster: `instances.rs` and `sandbox/macvlan.rs`.
+//! - A task joins a macvlan network or a bridge of the cluster: `cluster/instances.rs` and `sandbox/macvlan.rs`.
 //! - An endpoint reaches all nodes of its network: `proto/src/assignment/compact.rs`,
-//!   `proto/src/assignment/cluster_network.rs`, then `derived.rs`.
-//! - A packet crosses an encrypted network: `tunnel.rs`.
-//! - A container has a bandwidth limit: `shaper.rs`.
+//!   `proto/src/assignment/cluster_network.rs`, then `overlay/derived.rs`.
+//! - A packet crosses an encrypted network: `overlay/tunnel.rs`.
+//! - A container has a bandwidth limit: `sandbox/shaper.rs`.
 //!
 //! ## Design notes
 //! - The wanted state of the kernel is computed as plain values ([`rules`], [`overlay::plan`],
@@ -36,59 +36,31 @@
 //!   to find links that a crashed daemon has left behind.
 
 mod addresses;
-mod bridge;
 mod cluster;
 pub mod companion;
-mod config_only;
 pub mod controller;
-mod core;
-mod create;
-mod data_path;
-mod definition;
-mod derived;
-mod disk;
 pub mod dns;
-mod ended;
-mod endpoint_addresses;
 mod error;
-mod files;
 mod firewalls;
-mod gateway_mode;
 #[cfg(test)]
 mod golden;
-mod half_closed;
 mod host;
-mod host_table;
-mod inspect;
-mod instances;
-mod layout;
-mod macvlan;
+mod local;
 mod mesh;
-mod neighbours;
 pub mod overlay;
-mod ports;
-mod probe;
-mod relay;
-mod repair;
-mod restore;
 pub mod rules;
 mod sandbox;
-mod shaper;
-mod spares;
 mod state;
-mod teardown;
-mod tunnel;
 pub mod types;
-mod underlay;
 
 pub use addresses::parse_mac;
 pub use addresses::routed_networks;
-pub use bridge::{check_default_bridge, check_existing_bridge};
+pub use companion::ports::is_port_taken;
 pub use controller::NetworkController;
-pub use create::{check_network, ignored_options};
-pub use data_path::PathProbes;
-pub use endpoint_addresses::{EndpointAddress, EndpointAddresses};
-pub use ports::is_port_taken;
+pub use controller::data_path::PathProbes;
+pub use local::bridge::{check_default_bridge, check_existing_bridge};
+pub use local::create::{check_network, ignored_options};
+pub use types::endpoint_addresses::{EndpointAddress, EndpointAddresses};
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,
     NetworkStatus, OverlayAttachment, PortPublish, PublishedPort, Sandbox, SandboxOptions,

@@ -34,13 +34,13 @@ use shoal_proto::network::subnets::overlap;
 
 use super::addresses::{mac_of, routed_networks};
 use super::error::{NetworkError, Result};
-use super::half_closed;
 use super::host::Host;
 use super::overlay::Overlays;
 use super::overlay::device::BRIDGE;
 use super::rules::router::{alias, aliases};
 use super::state::State;
 use crate::error::vanished;
+use crate::host::half_closed;
 pub(super) use backends::subnets;
 pub(super) use ports::{MeshPorts, WantedPorts};
 use router::{Links, Router};

@@ -13,11 +13,13 @@
 //!   of the overlay network. Its UDP socket therefore stays in the daemon's namespace, which can
 //!   reach the other nodes. The device of an encrypted network is created in the tunnel's namespace instead.
 
+pub(crate) mod derived;
 pub mod device;
 pub(crate) mod encrypted;
 mod members;
 mod mtu;
 pub mod plan;
+pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -12,6 +12,8 @@ mod mac;
 mod macvlan;
 mod publish;
 mod rules;
+pub(crate) mod shaper;
+pub(crate) mod spares;
 mod subnets;
 
 use std::collections::BTreeMap;
@@ -26,15 +28,15 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_proto::error::{ErrorKind, Failure};
 
 use self::endpoint::{add_endpoint, add_plain_endpoint, dns_names};
+use self::shaper::SHAPER_PREFIX;
+use self::spares::NewNamespace;
 use super::addresses::parse_mac;
-use super::core::Core;
-use super::definition::{Bridge, GATEWAY_NETWORK};
 use super::error::{Collected, NetworkError, Result};
-use super::shaper::SHAPER_PREFIX;
-use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
 use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
 use crate::error::vanished;
+use crate::local::definition::{Bridge, GATEWAY_NETWORK};
+use crate::state::core::Core;
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
 pub(super) const OVERLAY_PREFIX: &str = "overlay-";

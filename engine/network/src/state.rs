@@ -1,5 +1,8 @@
 //! In-memory state of the controller: networks, sandboxes, endpoints, host ports and DNS names.
 
+pub(crate) mod core;
+pub(crate) mod disk;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -15,18 +18,19 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::addresses::overlay_subnets;
-use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
-use super::derived::{Derived, Viewpoint};
 use super::dns::forward::chosen_servers;
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
 use super::mesh::MeshPorts;
-use super::ports::PortTable;
-use super::probe::{Silent, Tally};
 use super::rules::sandbox::{SandboxBalancers, SandboxRules};
 use super::types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, PortPublish, SandboxOptions,
 };
+use crate::cluster::probe::{Silent, Tally};
+use crate::companion::ports::PortTable;
+use crate::local::definition;
+use crate::local::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
+use crate::overlay::derived::{Derived, Viewpoint};
 
 /// Network to which an endpoint belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -517,9 +521,7 @@ impl State {
     }
 
     /// Returns the local networks that have a bridge.
-    pub(super) fn bridges(
-        &self,
-    ) -> impl Iterator<Item = (&LocalNetwork, &super::definition::Bridge)> {
+    pub(super) fn bridges(&self) -> impl Iterator<Item = (&LocalNetwork, &definition::Bridge)> {
         self.networks
             .values()
             .filter(|network| network.driver == Driver::Bridge)

@@ -1,5 +1,7 @@
 //! Types in the interface of [`NetworkController`](crate::NetworkController).
 
+pub(crate) mod endpoint_addresses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -19,7 +21,7 @@ use shoal_proto::spec::Protocol;
 use shoal_host::options::LocalNetworkOptions;
 use shoal_host::remap::IdMap;
 
-use crate::endpoint_addresses::EndpointAddresses;
+use self::endpoint_addresses::EndpointAddresses;
 
 /// Configuration of a [`NetworkController`](crate::NetworkController).
 #[derive(Debug, Clone)]

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::address;
 
-use crate::core::Core;
 use crate::error::Result;
 use crate::mesh::{Ingress, WantedPorts};
 use crate::state::State;
+use crate::state::core::Core;
 
 impl Core {
     /// Compares the host's connection to the routing mesh with the kernel. Returns whether anything was

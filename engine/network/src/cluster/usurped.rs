@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::id::NetworkId;
 
-use crate::core::Core;
 use crate::error::{Collected, Result};
+use crate::state::core::Core;
 use crate::state::{Endpoint, State, Target};
 
 impl Core {

@@ -24,12 +24,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use super::ports::PortKey;
 use super::protocol::{
     ContainerTable, Hello, Request, Response, SOCKET_FILE, Served, SocketName, Update, program_id,
     receive, send,
 };
 use crate::dns::zone::Zone;
-use crate::ports::PortKey;
 use crate::state::Zones;
 
 /// Time limit for a response. The companion only changes its tables for a request, so a companion that

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::codec;
 use shoal_wireguard::plan::{Change, Settings};
 
+use super::ports::PortKey;
 use crate::dns::zone::{Resolver, ZoneChange};
-use crate::ports::PortKey;
 
 /// Name of the companion's socket in its directory.
 pub(super) const SOCKET_FILE: &str = "companion.sock";

@@ -254,8 +254,8 @@ mod tests {
     use shoal_proto::spec::Protocol;
 
     use super::*;
+    use crate::companion::ports::PortKey;
     use crate::companion::protocol::{ContainerTable, SocketName, Update};
-    use crate::ports::PortKey;
 
     fn ask(
         stream: &UnixStream,

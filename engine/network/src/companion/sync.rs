@@ -16,12 +16,12 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::Protocol;
 
 use super::client::{Companion, KnownContainer};
+use super::ports::{PortKey, open_port};
 use super::protocol::{ContainerTable, Served, SocketName, Update};
-use crate::core::{Core, SANDBOX_TABLE};
 use crate::dns::server::Sockets;
 use crate::error::{NetworkError, Result};
-use crate::ports::{PortKey, open_port};
 use crate::rules::mesh::MeshTable;
+use crate::state::core::{Core, SANDBOX_TABLE};
 use crate::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Zones};
 
 /// Minimum time between two starts of a companion that ends again and again.

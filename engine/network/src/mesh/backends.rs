@@ -12,8 +12,8 @@ use shoal_proto::spec::PortConfig;
 
 use super::{Mesh, MeshPorts};
 use crate::addresses::overlay_subnets;
-use crate::derived::Backends;
 use crate::host::Host;
+use crate::overlay::derived::Backends;
 use crate::rules::mesh::{MeshPort, MeshTable};
 use crate::state::State;
 

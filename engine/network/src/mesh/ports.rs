@@ -14,9 +14,9 @@ use shoal_proto::spec::{PortConfig, Protocol};
 use tokio::time::Instant;
 
 use super::HostAddresses;
+use crate::companion::ports::{PortKey, PortTable, ReserveError, open_port};
 use crate::error::Result;
 use crate::host::Host;
-use crate::ports::{PortKey, PortTable, ReserveError, open_port};
 use crate::types::ClusterNetworkState;
 
 /// Time for which a released port stays free, so that its program can restart.

@@ -12,10 +12,10 @@ use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::{Table, Verified};
 
-use crate::core::SANDBOX_TABLE;
 use crate::error::{NetworkError, Result, vanished};
 use crate::overlay::device::{BRIDGE, Overlay};
 use crate::rules::router::{HOST_LINK, MESH_LINK, ruleset};
+use crate::state::core::SANDBOX_TABLE;
 
 #[derive(Debug)]
 pub(super) struct Router {

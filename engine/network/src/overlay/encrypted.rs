@@ -11,9 +11,9 @@ use shoal_proto::error::Failure;
 use shoal_proto::object::host_network::VXLAN_BYTES;
 
 use super::plan::network_mtu;
-use crate::core::Core;
+use super::tunnel::{Desired, Peer};
 use crate::error::{NetworkError, Result};
-use crate::tunnel::{Desired, Peer};
+use crate::state::core::Core;
 use crate::types::ClusterNetworkState;
 
 /// Returns `None` if the node has no encrypted network, or if the managers have not announced its key yet.
@@ -78,7 +78,7 @@ mod tests {
 
     use super::super::plan::desired_device;
     use super::*;
-    use crate::derived::{Derived, Viewpoint};
+    use crate::overlay::derived::{Derived, Viewpoint};
     use crate::types::ClusterNetwork;
 
     const NETWORK: NetworkId = NetworkId::from_bits(9);

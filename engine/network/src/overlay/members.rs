@@ -9,10 +9,10 @@ use shoal_engine_sys::nft::Ruleset;
 use shoal_proto::id::NetworkId;
 
 use super::plan::{Desired, Device, Observed};
-use crate::core::Core;
+use super::tunnel::Tunnel;
 use crate::error::Result;
 use crate::rules::members::{Members, Senders};
-use crate::tunnel::Tunnel;
+use crate::state::core::Core;
 
 /// The senders, with the rules that were built from them. Each start of a container asks for the rules.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use shoal_engine_sys::netlink::link;
 use shoal_proto::id::NetworkId;
 
 use super::device::Overlay;
-use crate::core::Core;
 use crate::error::Result;
 use crate::state::Target;
+use crate::state::core::Core;
 
 impl Core {
     /// Sets the MTU on both ends of the containers' links. The kernel adapts open TCP connections.

@@ -5,7 +5,7 @@
 //! - the neighbour table maps an endpoint's IP address to its MAC address;
 //! - the forwarding table maps an endpoint's MAC address to the underlay address of its node.
 //!
-//! The controller repeats three steps. [`derived`](crate::derived) computes the wanted state of each network
+//! The controller repeats three steps. [`derived`](super::derived) computes the wanted state of each network
 //! from the store. [`Overlay::observe`](super::device::Overlay::observe) reads the current state from
 //! the kernel. [`plan`] compares the two and returns the list of [`Action`]s that remove the
 //! differences.

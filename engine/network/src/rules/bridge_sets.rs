@@ -7,7 +7,7 @@ use shoal_engine_sys::nft::{Datum, Elements, Kind, Set, Value, Values, Verdict};
 
 use super::host::BridgeRules;
 use super::names;
-use crate::gateway_mode::GatewayMode;
+use crate::addresses::gateway_mode::GatewayMode;
 
 #[derive(Debug, Default)]
 pub struct BridgeSets {

@@ -20,7 +20,7 @@ use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, discard, names,
     service_key,
 };
-use crate::gateway_mode::GatewayMode;
+use crate::addresses::gateway_mode::GatewayMode;
 use crate::types::PublishedPort;
 
 /// Data from which the host's rules for one IP version are built.

@@ -7,8 +7,8 @@ use shoal_engine_sys::netlink::link;
 use shoal_engine_sys::netns;
 
 use super::set_ipv6;
-use crate::core::Core;
 use crate::error::{NetworkError, Result, vanished};
+use crate::state::core::Core;
 use crate::state::{Endpoint, LiveSandbox, State};
 
 /// Settings of a link with IPv6, in the order in which they are written. The link-local address is usable at once,

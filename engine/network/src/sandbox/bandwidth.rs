@@ -1,11 +1,11 @@
-//! Records the bandwidth limits of sandboxes, and passes them to their [shapers](crate::shaper).
+//! Records the bandwidth limits of sandboxes, and passes them to their [shapers](super::shaper).
 
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::error::Failure;
 use shoal_proto::network::bandwidth::Bandwidth;
 
-use crate::core::Core;
 use crate::error::{Collected, Result, vanished};
+use crate::state::core::Core;
 use crate::state::{Endpoint, SandboxRecord, State, Target, no_sandbox};
 
 impl Core {

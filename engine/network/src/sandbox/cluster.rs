@@ -9,11 +9,11 @@ use shoal_proto::id::NetworkId;
 use super::endpoint::{already_connected, dns_names, interface_name, store_endpoint};
 use super::veth;
 use crate::addresses::{format_mac, is_host, mac_of, parse_mac};
-use crate::core::Core;
-use crate::definition::GATEWAY_NETWORK;
-use crate::endpoint_addresses::EndpointAddress;
 use crate::error::{NetworkError, Result, vanished};
+use crate::local::definition::GATEWAY_NETWORK;
+use crate::state::core::Core;
 use crate::state::{Endpoint, State, Target};
+use crate::types::endpoint_addresses::EndpointAddress;
 use crate::types::{EndpointInfo, EndpointOptions, OverlayAttachment, PortPublish};
 
 impl Core {

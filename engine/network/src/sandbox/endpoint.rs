@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::check_id;
+use crate::addresses::layout::{AddressRequest, Layout};
 use crate::addresses::{format_mac, parse_mac};
-use crate::definition::LocalNetwork;
-use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
 use crate::host::settings::has_ipv6;
-use crate::layout::{AddressRequest, Layout};
+use crate::local::definition::LocalNetwork;
 use crate::state::{Endpoint, SandboxRecord, State, Target};
+use crate::types::endpoint_addresses::EndpointAddresses;
 use crate::types::{EndpointInfo, EndpointOptions, SandboxOptions};
 
 /// Records that a container uses the network `host` or `none`.

@@ -13,11 +13,11 @@ use shoal_engine_sys::netlink::link::{self, Mac};
 use shoal_engine_sys::netlink::{NetlinkSocket, neighbour};
 
 use crate::addresses::{format_mac, last_bytes, mac_of, parse_mac};
-use crate::core::Core;
-use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
+use crate::state::core::Core;
 use crate::state::{Endpoint, State};
 use crate::types::EndpointInfo;
+use crate::types::endpoint_addresses::EndpointAddresses;
 
 /// Returns whether the endpoint has the MAC address that follows from its IPv4 address.
 fn is_derived(info: &EndpointInfo) -> bool {

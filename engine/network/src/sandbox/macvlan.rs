@@ -15,10 +15,10 @@ use shoal_proto::error::Failure;
 
 use super::endpoint::add_endpoint;
 use crate::addresses::{format_mac, parse_mac};
-use crate::core::Core;
 use crate::error::{Collected, NetworkError, Result};
-use crate::macvlan::parents::missing;
-use crate::macvlan::{Macvlan, Mode, with_module};
+use crate::local::macvlan::parents::missing;
+use crate::local::macvlan::{Macvlan, Mode, with_module};
+use crate::state::core::Core;
 use crate::state::{Endpoint, LiveSandbox, SandboxRecord, State};
 use crate::types::{EndpointInfo, EndpointOptions};
 

@@ -8,13 +8,13 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::link;
 use shoal_proto::error::Failure;
 
-use crate::core::Core;
-use crate::definition::{Bridge, LocalNetwork};
-use crate::endpoint_addresses::EndpointAddresses;
+use crate::addresses::gateway_mode::GatewayMode;
+use crate::companion::ports::PortPlace;
 use crate::error::Result;
-use crate::gateway_mode::GatewayMode;
-use crate::ports::PortPlace;
+use crate::local::definition::{Bridge, LocalNetwork};
+use crate::state::core::Core;
 use crate::state::{Endpoint, State, Target};
+use crate::types::endpoint_addresses::EndpointAddresses;
 use crate::types::{PortPublish, PublishedPort};
 
 /// Ports that another endpoint of a container publishes now.

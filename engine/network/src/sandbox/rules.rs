@@ -7,12 +7,12 @@ use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::nft::Table;
 use shoal_proto::assignment::cluster_network::changes;
 
-use crate::core::{Core, SANDBOX_TABLE};
 use crate::error::{NetworkError, Result};
-use crate::half_closed;
+use crate::host::half_closed;
 use crate::mesh::way_back;
 use crate::rules::sandbox::{SandboxRules, VirtualAddresses};
 use crate::state::SandboxKernel;
+use crate::state::core::{Core, SANDBOX_TABLE};
 
 impl Core {
     /// Updates the DNS names, the published ports and the nftables rules of a sandbox.

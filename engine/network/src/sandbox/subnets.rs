@@ -5,8 +5,8 @@ use shoal_engine_sys::netlink::address::{self, Route};
 use shoal_engine_sys::netlink::link;
 use shoal_proto::network::subnets::Subnets;
 
-use crate::core::Core;
 use crate::error::Result;
+use crate::state::core::Core;
 use crate::state::{Endpoint, SandboxKernel, State, Target};
 
 impl Core {

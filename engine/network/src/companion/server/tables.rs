@@ -15,11 +15,11 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::tunnel::Tunnel;
+use crate::companion::ports::PortKey;
 use crate::companion::protocol::{ContainerTable, Hello, Served, SocketName, Update, program_id};
+use crate::companion::relay::Relay;
 use crate::dns::server::{NameServer, Shared, Sockets};
 use crate::dns::zone::{SharedZone, View, Zone, ZoneChange};
-use crate::ports::PortKey;
-use crate::relay::Relay;
 
 pub(super) struct Tables {
     host_servers: Arc<ArcSwap<Vec<SocketAddr>>>,
