@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::container::instance::Container;
 use crate::container::lifecycle::Phase;
-use crate::container::{AttachStreams, detach, remove, signal, streams};
+use crate::container::{AttachStreams, detach, record, remove, signal, streams};
 use crate::engine::Inner;
 use shoal_model::{ExecCreate, ExecInspect, ExecProcessConfig, ExecStart};
 use shoal_runtime::shim::client::{AttachEvent, AttachOptions, Shim, ShimError};
@@ -478,7 +478,7 @@ impl Drop for ProbeFolder<'_> {
         let folder = self.inner.exec_folder(self.id);
         let pending = self.inner.pending.token();
         self.inner.tasks.spawn_blocking(move || {
-            remove::remove_folder(&folder);
+            record::remove_folder(&folder);
             drop(pending);
         });
     }

@@ -33,7 +33,7 @@ use crate::container::environment::Environment;
 use crate::container::network::Mode;
 use crate::container::record::Record;
 use crate::container::teardown::Teardowns;
-use crate::container::{cgroup, exec_user, files, launch, network, remove};
+use crate::container::{cgroup, exec_user, files, launch, network, record, remove};
 use crate::engine::Inner;
 
 /// Container of a step. Dropping the last reference removes it.
@@ -365,7 +365,7 @@ impl Shared {
             files::remove(&secrets);
             folders
                 .iter()
-                .for_each(|folder| remove::remove_folder(folder));
+                .for_each(|folder| record::remove_folder(folder));
             drop(files);
         });
         if let Err(error) = removed.await {

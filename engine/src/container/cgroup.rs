@@ -1,14 +1,10 @@
 //! The cgroup of a container: its path, changes of its limits, and its removal without a shim.
 
-use std::sync::Arc;
-
-use shoal_model::HostConfig;
-use shoal_proto::error::chain;
 use shoal_runtime::cgroup::Cgroup;
 
 use super::instance::Container;
 use super::record::Record;
-use super::{cgroup_parent, signal, spec_input};
+use super::{cgroup_parent, signal};
 use crate::engine::Inner;
 
 /// Returns the path of the container's cgroup, relative to the root of the cgroup hierarchy.
@@ -30,21 +26,6 @@ fn parent_cgroup<'a>(inner: &'a Inner, record: &'a Record) -> &'a str {
         "" => &inner.options.cgroup_parent,
         asked => asked,
     }
-}
-
-pub(crate) async fn apply_limits(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    host: &HostConfig,
-) -> Result<(), String> {
-    let limits = spec_input::limits(host).map_err(|failure| failure.message)?;
-    let cgroup = path(inner, container);
-    let applied =
-        tokio::task::spawn_blocking(move || shoal_runtime::cgroup::update(&cgroup, &limits));
-    applied
-        .await
-        .map_err(|error| chain(&error))?
-        .map_err(|error| chain(&error))
 }
 
 /// Kills the processes in a cgroup that no shim looks after, and removes the cgroup.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::error::{ErrorKind, Failure, chain};
 
+use super::cgroup::path;
 use super::instance::Container;
 use super::lifecycle::Phase;
-use super::{bandwidth, links, network, validate};
+use super::{bandwidth, links, network, spec_input, validate};
 use crate::engine::Inner;
-use shoal_model::{UpdateRequest, UpdateResponse};
+use shoal_model::{HostConfig, UpdateRequest, UpdateResponse};
 
 pub(crate) async fn rename(
     inner: &Arc<Inner>,
@@ -94,7 +95,7 @@ pub(crate) async fn update(
     bandwidth::change(inner, container, &before, &host).await?;
     container.record().host_config = host.clone();
     if container.phase().has_process() {
-        let applied = super::cgroup::apply_limits(inner, container, &host).await;
+        let applied = apply_limits(inner, container, &host).await;
         if let Err(message) = applied {
             // The error of the cgroup is the one to report. The periodic comparison reports this one.
             drop(bandwidth::change(inner, container, &host, &before).await);
@@ -111,4 +112,19 @@ pub(crate) async fn update(
     Ok(UpdateResponse {
         warnings: (!warnings.is_empty()).then_some(warnings),
     })
+}
+
+pub(crate) async fn apply_limits(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    host: &HostConfig,
+) -> Result<(), String> {
+    let limits = spec_input::limits(host).map_err(|failure| failure.message)?;
+    let cgroup = path(inner, container);
+    let applied =
+        tokio::task::spawn_blocking(move || shoal_runtime::cgroup::update(&cgroup, &limits));
+    applied
+        .await
+        .map_err(|error| chain(&error))?
+        .map_err(|error| chain(&error))
 }

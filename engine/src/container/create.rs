@@ -443,7 +443,7 @@ impl Drop for Undo<'_> {
             }
         }
 
-        super::remove::remove_folder(&self.inner.container_folder(&self.id));
+        super::record::remove_folder(&self.inner.container_folder(&self.id));
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::instance::Container;
 use super::record::Record;
-use super::{sockets, stop};
+use super::{lifecycle, sockets};
 use crate::engine::Inner;
 
 const SHORTEST_LIMIT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ fn limit(record: &Record) -> Option<Duration> {
         return Some(SHORTEST_LIMIT);
     }
 
-    let grace = stop::grace(record.config.stop_timeout.unwrap_or(stop::GRACE_S));
+    let grace = lifecycle::grace(record.config.stop_timeout.unwrap_or(lifecycle::GRACE_S));
     Some(
         grace
             .unwrap_or(LONGEST_LIMIT)

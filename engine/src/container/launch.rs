@@ -132,7 +132,7 @@ pub(crate) fn prepare_disk(
 ) -> Result<Disk, LaunchError> {
     let record = container.record().clone();
     // Remove the folder of an earlier run, in case the cleanup after that run did not finish.
-    super::remove::remove_folder(&inner.shim_folder(&record.id));
+    super::record::remove_folder(&inner.shim_folder(&record.id));
     files::prepare(
         &record,
         &container.folder,

@@ -542,5 +542,14 @@ fn removal_begun(next: &mut State, with_volumes: bool) -> Commands {
     Commands::from([Command::CancelRestart])
 }
 
+/// Default time between the stop signal and SIGKILL, in seconds.
+pub(crate) const GRACE_S: i64 = 10;
+
+/// Converts a grace period in seconds to a duration. Returns `None`, which means no limit, for a
+/// negative number.
+pub(crate) fn grace(seconds: i64) -> Option<Duration> {
+    u64::try_from(seconds).ok().map(Duration::from_secs)
+}
+
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Removing containers.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::delivery::Delivery;
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
 use super::list::{self, Selection};
-use super::record::{MountKind, RECORD_FILE, REMOVED_FILE};
+use super::record::{MountKind, RECORD_FILE, REMOVED_FILE, remove_folder};
 use super::{files, image_mounts, network, stop, streams, transition};
 use crate::engine::{Inner, volumes};
 use shoal_model::{ContainersPruneReport, Filters};
@@ -260,36 +260,6 @@ fn remove_record(container: &Container) -> Result<(), Failure> {
     let renamed = std::fs::rename(&record, container.folder.join(REMOVED_FILE));
     let removed = renamed.or_else(|_| std::fs::remove_file(&record));
     ignore_missing(removed).map_err(|error| Failure::internal(&error))
-}
-
-/// Maximum number of attempts to remove a folder in which another process still creates files.
-const REMOVE_TRIES: u32 = 200;
-
-/// Removes a folder that belongs to the engine. Does nothing if the folder does not exist, and logs
-/// a failure. Tries again if a file appears during the removal, because a shim writes its last
-/// files shortly before it exits. Blocks.
-pub(crate) fn remove_folder(folder: &Path) {
-    for attempt in 1..=REMOVE_TRIES {
-        let Err(error) = shoal_engine_sys::fs::remove_tree(folder) else {
-            return;
-        };
-        match error.kind() {
-            std::io::ErrorKind::NotFound if !folder.exists() => return,
-            std::io::ErrorKind::NotFound | std::io::ErrorKind::DirectoryNotEmpty
-                if attempt < REMOVE_TRIES =>
-            {
-                let pause = rustix::event::Timespec {
-                    tv_sec: 0,
-                    tv_nsec: 5_000_000,
-                };
-                let _waited = rustix::event::poll(&mut [], Some(&pause));
-            }
-            _ => {
-                tracing::warn!(folder = %folder.display(), %error, "cannot remove the folder");
-                return;
-            }
-        }
-    }
 }
 
 /// Removes a folder as [`remove_folder`] does, on a thread that may block.

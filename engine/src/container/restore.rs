@@ -22,8 +22,8 @@ use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
 use super::{
-    cgroup, create, end, files, image_mounts, launch, network, remove, sidecars, signal, start,
-    transition,
+    cgroup, create, end, files, image_mounts, launch, network, record, remove, sidecars, signal,
+    start, transition,
 };
 use crate::engine::Inner;
 use crate::health;
@@ -189,7 +189,7 @@ fn read_records(inner: &Arc<Inner>) -> Result<Vec<Record>, Failure> {
                     "removing a container whose creation or removal was interrupted"
                 );
                 remove_leftovers(inner, &id);
-                remove::remove_folder(&folder);
+                record::remove_folder(&folder);
             }
             Ok(Some(_)) => tracing::error!(
                 container = id,

@@ -16,7 +16,7 @@ use tracing::Instrument;
 use super::instance::Container;
 use super::launch::{self, LaunchError};
 use super::lifecycle::{self, Input, Phase};
-use super::{dependencies, end, files, network, remove, sidecars, streams, transition};
+use super::{dependencies, end, files, network, record, sidecars, streams, transition};
 use crate::checkpoint;
 use crate::engine::Inner;
 use crate::health;
@@ -317,7 +317,7 @@ pub(crate) async fn clean_up(inner: &Arc<Inner>, container: &Arc<Container>) {
         let container = Arc::clone(container);
         tokio::task::spawn_blocking(move || {
             launch::release_disk(&inner, &container);
-            remove::remove_folder(&inner.shim_folder(&container.id));
+            record::remove_folder(&inner.shim_folder(&container.id));
         })
     };
     network::detach(inner, container);

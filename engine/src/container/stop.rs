@@ -8,13 +8,11 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::api::StopOptions;
 use super::instance::Container;
-use super::lifecycle::{Input, Phase};
+use super::lifecycle::{GRACE_S, Input, Phase, grace};
 use super::{network, signal, transition, wait};
 use crate::engine::Inner;
 use shoal_runtime::shim::client::Shim;
 
-/// Default time between the stop signal and SIGKILL, in seconds.
-pub(super) const GRACE_S: i64 = 10;
 /// Maximum time that a process may take to exit after SIGKILL.
 const AFTER_KILL: Duration = Duration::from_secs(10);
 /// Time in which the daemon learns of an exit that has made a signal fail.
@@ -53,12 +51,6 @@ pub(crate) async fn stop(
 /// Returns the configured stop signal. It is SIGTERM if there is none, or if an image has brought an invalid one.
 fn stop_signal(text: &str) -> i32 {
     signal::parse(text).unwrap_or(signal::TERM)
-}
-
-/// Converts a grace period in seconds to a duration. Returns `None`, which means no limit, for a
-/// negative number.
-pub(super) fn grace(seconds: i64) -> Option<Duration> {
-    u64::try_from(seconds).ok().map(Duration::from_secs)
 }
 
 /// Waits for `event`, at most for `limit`. Returns whether the event happened.
