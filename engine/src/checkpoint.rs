@@ -24,7 +24,8 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use crate::container::instance::Container;
 use crate::container::lifecycle::{Input, Phase};
-use crate::container::{names, transition};
+use crate::container::operations::transition;
+use crate::container::record::names;
 use crate::engine::Inner;
 use shoal_engine_sys::process::find_program;
 use shoal_runtime::criu::{Dump, ExternalResources};

@@ -13,7 +13,12 @@ use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::spec::Protocol;
 use shoal_proto::time::Timestamp;
 
-use self::delivery::Delivery;
+use self::logs::log_stream;
+use self::network::delivery::Delivery;
+use self::network::sockets::dial;
+use self::network::{delivery, files, links, sockets};
+use self::operations::{change, commit, create, remove, restart, start, stop, wait};
+use self::show::{inspect, list, top};
 use crate::checkpoint::{self, CheckpointCreate, CheckpointSummary};
 use crate::engine::Inner;
 use crate::metrics::Action;
@@ -27,79 +32,31 @@ use shoal_model::{
 };
 use shoal_runtime::cgroup::Cgroup;
 
-mod anonymous_data;
 pub mod api;
 pub(crate) mod archive;
-pub mod attach;
-mod bandwidth;
 pub(crate) mod cgroup;
-pub(crate) mod cgroup_parent;
-mod change;
-mod commit;
-mod create;
-pub(crate) mod defaults;
-mod delivery;
-mod dependencies;
-pub mod detach;
-mod dial;
-pub(crate) mod end;
-mod endpoint;
-pub(crate) mod environment;
-pub(crate) mod exec_user;
-pub(crate) mod file_access;
-pub(crate) mod file_watch;
-pub(crate) mod files;
-pub(crate) mod fills;
-mod freeze;
-mod image_mounts;
-mod inspect;
+pub mod config;
 pub(crate) mod instance;
 pub(crate) mod launch;
 pub mod lifecycle;
-pub(crate) mod links;
-pub mod list;
-mod log_metadata;
-pub mod log_reader;
-pub(crate) mod log_source;
-pub(crate) mod log_stream;
-pub mod merge;
+pub mod logs;
 pub mod mounts;
-pub mod names;
-pub(crate) mod network;
-mod own_files;
-pub mod ports;
+pub mod network;
+pub(crate) mod operations;
 pub mod record;
-pub mod registry;
-pub(crate) mod remove;
-mod restart;
-pub(crate) mod restore;
-mod security;
-mod sidecars;
-pub mod signal;
-mod socket_mounts;
-mod sockets;
-mod spec_input;
-mod spool;
-mod start;
-pub mod status;
-pub(crate) mod stop;
+pub mod show;
 pub(crate) mod streams;
-pub(crate) mod teardown;
-pub mod top;
-pub(crate) mod transition;
-pub(crate) mod unsaved;
 pub mod validate;
-mod wait;
 
+pub use api::attach::{AttachInput, InputState};
 pub use api::{
     AttachOptions, AttachStreams, ListOptions, LogFrame, LogOptions, LogStream, OutputFrame,
     OutputKind, OutputStream, Overview, RemoveOptions, StopOptions, TaskContainer, WaitCondition,
     Waiting,
 };
 pub use archive::{ExtractOptions, PathStat};
-pub use attach::{AttachInput, InputState};
-pub use commit::CommitRequest;
-pub use wait::StateWatch;
+pub use operations::commit::CommitRequest;
+pub use operations::wait::StateWatch;
 
 /// All containers of the engine.
 ///

@@ -22,12 +22,15 @@ use tokio_util::task::TaskTracker;
 
 use crate::builder::EngineWorker;
 use crate::cluster::Cluster;
-use crate::container::file_watch::FileWatch;
-use crate::container::fills::Fills;
+use crate::container::config::defaults;
 use crate::container::instance::Container;
-use crate::container::registry::Registry;
-use crate::container::teardown::Teardowns;
-use crate::container::{Containers, TaskContainer, defaults, restore, stop, unsaved};
+use crate::container::logs::file_watch::FileWatch;
+use crate::container::mounts::fills::Fills;
+use crate::container::network::teardown::Teardowns;
+use crate::container::operations::{restore, stop};
+use crate::container::record::registry::Registry;
+use crate::container::record::unsaved;
+use crate::container::{Containers, TaskContainer};
 use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
@@ -338,7 +341,7 @@ impl Engine {
         stop::stop_all(&self.inner, at_most, true).await;
         self.inner.teardowns.all().await;
         for container in self.inner.containers.all() {
-            crate::container::files::remove(&self.inner.files_folder(&container.id));
+            crate::container::network::files::remove(&self.inner.files_folder(&container.id));
         }
         self.inner.networks.purge().await?;
         reserve::withdraw(&self.inner);

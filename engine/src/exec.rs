@@ -15,9 +15,11 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio_util::sync::CancellationToken;
 
+use crate::container::api::detach;
 use crate::container::instance::Container;
-use crate::container::lifecycle::Phase;
-use crate::container::{AttachStreams, detach, record, remove, signal, streams};
+use crate::container::lifecycle::{Phase, signal};
+use crate::container::operations::remove;
+use crate::container::{AttachStreams, record, streams};
 use crate::engine::Inner;
 use shoal_model::{ExecCreate, ExecInspect, ExecProcessConfig, ExecStart};
 use shoal_runtime::shim::client::{AttachEvent, AttachOptions, Shim, ShimError};
@@ -291,7 +293,9 @@ fn watch(inner: &Arc<Inner>, exec: &Arc<Exec>, shim: Shim) {
             () = inner.stopping.cancelled() => return,
             exit = shim.wait() => exit,
         };
-        let code = exit.map_or(crate::container::end::UNKNOWN_EXIT, |exit| exit.code);
+        let code = exit.map_or(crate::container::operations::end::UNKNOWN_EXIT, |exit| {
+            exit.code
+        });
         ended(&inner, &exec, code).await;
     });
 }

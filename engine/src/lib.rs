@@ -26,22 +26,22 @@
 //!
 //! Follow a container from its creation to its exit:
 //!
-//! 1. `container/create.rs` checks the request, and stores the container as a record on disk.
-//! 2. `container/start.rs` prepares the network and the root file system, and starts the container.
+//! 1. `container/operations/create.rs` checks the request, and stores the container as a record on disk.
+//! 2. `container/operations/start.rs` prepares the network and the root file system, and starts the container.
 //! 3. `container/launch.rs` turns the record into the configuration of a shim.
 //! 4. `container/lifecycle.rs` is the state machine that decides what follows an event, for example
 //!    whether an exited container restarts.
-//! 5. `container/end.rs` handles the exit.
+//! 5. `container/operations/end.rs` handles the exit.
 //!
-//! `container/restore.rs` finds the running containers again after a restart of the daemon.
+//! `container/operations/restore.rs` finds the running containers again after a restart of the daemon.
 //!
 //! Other topics begin in these files:
 //!
-//! - A plain container starts again, or Compose replaces it: `container/network/former.rs`, `container/sidecars.rs` and
-//!   `container/own_files.rs`.
+//! - A plain container starts again, or Compose replaces it: `container/network/former.rs`,
+//!   `container/operations/sidecars.rs` and `container/launch/own_files.rs`.
 //! - A container mounts the volume of a plugin: `volume/drivers.rs` and `volume/plugin_volume.rs`.
 //! - A container mounts Docker's socket or data folder: `container/mounts/docker_paths.rs` and
-//!   `container/socket_mounts.rs`.
+//!   `container/archive/file_access/socket_mounts.rs`.
 //! - A build, which needs no manager, runs its steps: `builder.rs`.
 //!
 //! # The types on the way to a process

@@ -20,7 +20,7 @@ use shoal_runtime::cgroup::Cgroup;
 use shoal_runtime::cgroup::bounds::Bound;
 use tokio::sync::Notify;
 
-use crate::container::cgroup_parent;
+use crate::container::cgroup::cgroup_parent;
 use crate::container::record::write_atomically;
 use crate::engine::Inner;
 use crate::{Engine, shortage, stats};

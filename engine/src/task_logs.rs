@@ -23,8 +23,9 @@ use shoal_proto::id::{ServiceId, TaskId};
 pub(crate) use self::archive::Archive;
 pub use self::archive::{EndedLog, Wanted};
 pub(crate) use self::budget::Budget;
+use crate::container::logs::log_stream;
 use crate::container::record::Record;
-use crate::container::{LogOptions, LogStream, log_stream};
+use crate::container::{LogOptions, LogStream};
 use crate::engine::{Engine, Inner};
 
 /// Handle on the logs of this node's tasks.

@@ -29,11 +29,13 @@ use super::process::{StepProcess, Streams, start_failure};
 use crate::apparmor;
 use crate::cdi;
 use crate::cluster::Cluster;
-use crate::container::environment::Environment;
-use crate::container::network::Mode;
+use crate::container::config::environment::Environment;
+use crate::container::launch::{self, exec_user};
+use crate::container::network::teardown::Teardowns;
+use crate::container::network::{self, Mode, files};
+use crate::container::operations::remove;
 use crate::container::record::Record;
-use crate::container::teardown::Teardowns;
-use crate::container::{cgroup, exec_user, files, launch, network, record, remove};
+use crate::container::{cgroup, record};
 use crate::engine::Inner;
 
 /// Container of a step. Dropping the last reference removes it.

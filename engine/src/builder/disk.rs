@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::stubs::{Stubs, Target};
-use crate::container::files::{self, FILES};
 use crate::container::launch::{Disk, ResolvedMount};
+use crate::container::network::files::{self, FILES};
 use crate::container::network::{self, Mode};
 use crate::container::record::{MountKind, MountRecord, Record};
 use crate::engine::Inner;

@@ -9,9 +9,10 @@ use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
 use crate::cdi;
+use crate::container::config::defaults;
 use crate::container::lifecycle::State;
 use crate::container::record::Record;
-use crate::container::{defaults, network, validate};
+use crate::container::{network, validate};
 use crate::oom_score::OomScores;
 
 /// Host name of steps that choose none. It is the same for all, so that equal steps leave equal files.

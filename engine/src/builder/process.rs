@@ -13,7 +13,7 @@ use shoal_runtime::shim::config::ExitRecord;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 
-use crate::container::signal;
+use crate::container::lifecycle::signal;
 use crate::engine::Inner;
 
 /// Size in bytes of the pieces in which a process gets its input.

@@ -1,6 +1,9 @@
 //! Options and results of the [`super::Containers`] methods. Types that have a JSON form in
 //! Docker's API are in `shoal_model` instead.
 
+pub mod attach;
+pub mod detach;
+
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,7 +19,7 @@ use crate::health::HealthStatus;
 use shoal_model::{Filters, WaitResponse};
 use strum::EnumString;
 
-pub use super::attach::{AttachInput, InputState};
+pub use self::attach::{AttachInput, InputState};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StopOptions {

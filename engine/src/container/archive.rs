@@ -7,7 +7,7 @@
 //!
 //! A running container may change its files during a copy. Therefore each name is opened once
 //! without following links, and all metadata is read from that file descriptor. The kernel resolves
-//! paths below the root directory that [`file_access`](super::file_access) opens. That module
+//! paths below the root directory that [`file_access`](file_access) opens. That module
 //! describes which mounts of a container are visible.
 
 use std::ffi::OsStr;
@@ -22,7 +22,7 @@ use shoal_engine_sys::fs::{self, Directory};
 use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure};
 
-use super::file_access::{self, ContainerFiles};
+use self::file_access::ContainerFiles;
 use super::instance::Container;
 use super::record::{MountKind, Record};
 use crate::engine::Inner;
@@ -31,6 +31,7 @@ use shoal_image::{ByteStream, layer};
 use shoal_runtime::user;
 
 mod extract;
+pub(crate) mod file_access;
 mod path;
 mod stat;
 

@@ -1,10 +1,12 @@
 //! The cgroup of a container: its path, changes of its limits, and its removal without a shim.
 
+pub(crate) mod cgroup_parent;
+
 use shoal_runtime::cgroup::Cgroup;
 
 use super::instance::Container;
+use super::lifecycle::signal;
 use super::record::Record;
-use super::{cgroup_parent, signal};
 use crate::engine::Inner;
 
 /// Returns the path of the container's cgroup, relative to the root of the cgroup hierarchy.

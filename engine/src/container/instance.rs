@@ -11,10 +11,12 @@ use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::delivery::Delivery;
+use super::archive::file_access;
 use super::lifecycle::Phase;
+use super::logs::log_source;
+use super::network::delivery::Delivery;
+use super::operations::restart::Restarts;
 use super::record::{MountKind, Record};
-use super::restart::Restarts;
 use super::streams::WaitingClient;
 use crate::health::{self, HealthState, HealthStatus};
 use crate::hold::Holds;
@@ -50,10 +52,10 @@ pub(crate) struct Container {
     record: Mutex<Record>,
     /// Held while the record is saved. False once the folder is being removed.
     has_folder: Mutex<bool>,
-    /// Whether the last attempt to save the record has failed, see [`super::unsaved`].
+    /// Whether the last attempt to save the record has failed, see [`super::record::unsaved`].
     is_unsaved: AtomicBool,
     progress: watch::Sender<Progress>,
-    pub(super) delivery: watch::Sender<Delivery>,
+    pub(crate) delivery: watch::Sender<Delivery>,
     run: Mutex<Run>,
     /// Settings that execs inherit from the container. After a restart of the daemon, `None` until
     /// the first exec.
@@ -61,7 +63,7 @@ pub(crate) struct Container {
     pub(crate) waiting_clients: Mutex<Vec<WaitingClient>>,
     pub(crate) execs: Mutex<BTreeSet<String>>,
     pub(crate) health: Mutex<HealthState>,
-    pub(super) restarts: Restarts,
+    pub(crate) restarts: Restarts,
     restart_timer: Mutex<Option<CancellationToken>>,
     starting: Mutex<Option<StartTokens>>,
     /// Rises at the beginning and at the end of each freeze for a copy of its volumes.
@@ -77,7 +79,7 @@ pub(crate) struct Container {
     /// Held while an archive is unpacked. Two copies of the same files would get in each other's way.
     pub(crate) unpacking: Arc<tokio::sync::Mutex<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
-    pub(crate) opened_files: Mutex<Weak<super::file_access::Tree>>,
+    pub(crate) opened_files: Mutex<Weak<file_access::Tree>>,
     pub(crate) holds: Holds,
     /// Number of `oom` events since the container's start.
     pub(crate) oom_told: AtomicU64,
@@ -96,10 +98,10 @@ pub(crate) struct Container {
 
 /// The present run of a container, or the next one while it has no shim.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Run {
-    pub(super) shim: Option<Shim>,
+pub(crate) struct Run {
+    pub(crate) shim: Option<Shim>,
     /// Cancelled when the container drops the shim. After an exit, its record has the exit status by then.
-    pub(super) over: CancellationToken,
+    pub(crate) over: CancellationToken,
 }
 
 /// Cancellation tokens of a start in progress.
@@ -242,7 +244,7 @@ impl Container {
     }
 
     pub(crate) fn log_path(&self) -> PathBuf {
-        super::log_source::json_file(&self.folder, &self.id)
+        log_source::json_file(&self.folder, &self.id)
     }
 
     /// Saves the current record to disk. Logs the first of several failures in a row. Blocks.
@@ -266,7 +268,7 @@ impl Container {
     }
 
     /// Runs `remove` while no save is in progress. If it succeeds, later saves do nothing. Blocks.
-    pub(super) fn end_saving(
+    pub(crate) fn end_saving(
         &self,
         remove: fn(&Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
@@ -301,7 +303,7 @@ impl Container {
     }
 
     /// Returns whether the record on disk may be older than the one in memory.
-    pub(super) fn is_unsaved(&self) -> bool {
+    pub(crate) fn is_unsaved(&self) -> bool {
         self.is_unsaved.load(Ordering::Relaxed) && self.keeps_record()
     }
 
@@ -365,7 +367,7 @@ impl Container {
         self.run.lock().shim.clone()
     }
 
-    pub(super) fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> Run {
         self.run.lock().clone()
     }
 

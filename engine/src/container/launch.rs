@@ -1,6 +1,10 @@
 //! Launches a container's process: prepares the files and mounts that it needs, and starts the
 //! shim.
 
+pub(crate) mod exec_user;
+pub(crate) mod own_files;
+pub(crate) mod spec_input;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,9 +16,13 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_engine_sys::fs::Directory;
 use tokio_util::sync::CancellationToken;
 
+use super::cgroup;
 use super::instance::Container;
+use super::lifecycle::signal;
+use super::logs::{log_metadata, log_source};
+use super::mounts::fills;
+use super::network::{self, files};
 use super::record::{MountKind, MountRecord, Record};
-use super::{cgroup, files, log_source, network, own_files, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_host::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
@@ -139,7 +147,7 @@ pub(crate) fn prepare_disk(
         inner.id_map(&record.host_config),
     )?;
 
-    super::log_metadata::write(&record, &container.folder);
+    log_metadata::write(&record, &container.folder);
     apparmor::load_for(&record.host_config)?;
     cgroup::activate_parent(inner, &record);
     let rootfs = inner.snapshots.describe(&record.id)?;
@@ -273,7 +281,7 @@ fn volume_source(
         && !mount.no_copy
         && record.state.phase == super::lifecycle::Phase::Created
     {
-        super::fills::fill(inner, id, mount, &root)?;
+        fills::fill(inner, id, mount, &root)?;
     }
 
     let attributes = [
@@ -332,7 +340,7 @@ fn subpaths(disk: &Disk, runtime: &RuntimeKind) -> Result<BTreeMap<PathBuf, Path
 }
 
 /// Returns the source of a bind mount. A missing one is created for the container's root user.
-pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<PathBuf, Failure> {
+pub(crate) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<PathBuf, Failure> {
     let source = PathBuf::from(&mount.source);
     if source.exists() {
         return Ok(source);

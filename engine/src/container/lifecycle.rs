@@ -12,6 +12,8 @@
 //!           exited ◀── ended ──▶ restarting       any ──▶ removing ──▶ (removed) or dead
 //! ```
 
+pub mod signal;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -370,7 +372,7 @@ pub fn step(
 }
 
 /// Exit status after a failed start, unless the program is missing or cannot run.
-pub(super) const START_FAILED: i32 = 128;
+pub(crate) const START_FAILED: i32 = 128;
 
 const NOTIFY: Command = Command::NotifyWaiters { run_ended: false };
 

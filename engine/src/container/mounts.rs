@@ -1,11 +1,14 @@
 //! Builds the list of a container's mounts from the options `-v`, `--mount` and `--volumes-from`
 //! and from the image's volumes.
 
+mod anonymous_data;
 pub(crate) mod docker_paths;
+pub(crate) mod fills;
+pub(crate) mod image_mounts;
 mod propagation;
 mod typed;
 
-pub(super) use typed::check_source;
+pub(crate) use typed::check_source;
 
 use std::path::Path;
 
@@ -114,7 +117,7 @@ pub(crate) fn uncovered<'a>(
     mounts.iter().filter(|mount| !is_covered(mount, host))
 }
 
-pub(super) fn is_covered(mount: &MountRecord, host: &HostConfig) -> bool {
+pub(crate) fn is_covered(mount: &MountRecord, host: &HostConfig) -> bool {
     let mut tmpfs = host.tmpfs.iter().flatten();
     tmpfs.any(|(path, _)| clean(path) == mount.destination)
 }

@@ -3,11 +3,19 @@
 
 mod assigned;
 mod attachment;
+pub(crate) mod bandwidth;
 mod connection;
+pub(crate) mod delivery;
+pub(crate) mod endpoint;
+pub(crate) mod files;
 pub(crate) mod former;
 pub(crate) mod host;
 mod instance;
+pub(crate) mod links;
 mod names;
+pub mod ports;
+pub(crate) mod sockets;
+pub(crate) mod teardown;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,7 +24,7 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_runtime::capabilities;
 
-pub(super) use assigned::{fill, recall, settle_connection};
+pub(crate) use assigned::{fill, recall, settle_connection};
 use assigned::{store, store_ports};
 pub(crate) use attachment::{
     forget_cluster, hold, join_step, joins_cluster, lost, lost_networks, regain, rename_attachments,
@@ -25,11 +33,10 @@ pub(crate) use connection::{connect, disconnect};
 use names::primary;
 pub(crate) use names::replace_ids;
 
+use self::teardown::Teardowns;
 use super::instance::Container;
 use super::lifecycle::Phase;
 use super::record::Record;
-use super::teardown::Teardowns;
-use super::{endpoint, links, ports};
 use crate::engine::Inner;
 use shoal_model::{EndpointSettings, HostConfig, NetworkingConfig};
 use shoal_network::{
@@ -172,12 +179,12 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
         links: links::names(record),
         without_ipv6: ipv6_switches(&record.host_config).any(|value| value == "1"),
         creates_links: creates_links(host),
-        bandwidth: super::bandwidth::limit(host),
+        bandwidth: bandwidth::limit(host),
     }
 }
 
 /// When the runtime has to set a container's network sysctls.
-pub(super) enum Sysctls {
+pub(crate) enum Sysctls {
     /// Links take the defaults over when they arrive, and the sysctls of their endpoints come last.
     BeforeLinks,
     /// A sysctl names a link such as `eth0`.
@@ -185,7 +192,7 @@ pub(super) enum Sysctls {
 }
 
 /// Returns `None` if a container has no network sysctls.
-pub(super) fn sysctls_order(host: &HostConfig) -> Option<Sysctls> {
+pub(crate) fn sysctls_order(host: &HostConfig) -> Option<Sysctls> {
     let names = host.sysctls.iter().flatten();
     let mut order = None;
     for (name, _) in names {
@@ -512,7 +519,7 @@ fn overlay(
 
 /// Returns the container's networks for the API. As in dockerd, the address that a manager has given to a task counts
 /// as a requested one.
-pub(super) fn shown(record: &Record) -> BTreeMap<String, EndpointSettings> {
+pub(crate) fn shown(record: &Record) -> BTreeMap<String, EndpointSettings> {
     let mut networks = record.networks.clone();
     for attachment in &record.internal.attachments {
         if let Some(settings) = networks
@@ -593,7 +600,7 @@ pub(crate) fn detach(inner: &Arc<Inner>, container: &Arc<Container>) {
     };
 
     if owns {
-        let delivery = super::delivery::begin(Arc::clone(inner), Arc::clone(container));
+        let delivery = delivery::begin(Arc::clone(inner), Arc::clone(container));
         Teardowns::begin_after(inner, &container.id, delivery);
         for (id, name) in networks.iter().filter(|(id, _)| !id.is_empty()) {
             tell(inner, "disconnect", id, name, &container.id);

@@ -7,6 +7,10 @@
 //! old enough to be on the disk stays as `config.json.old` when it is replaced. If no version is
 //! readable, the engine ignores the container but keeps the container's files.
 
+pub mod names;
+pub mod registry;
+pub(crate) mod unsaved;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,5 +1,7 @@
 //! Attaches clients to the standard streams of a process, before or after the process starts.
 
+mod spool;
+
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
@@ -7,13 +9,13 @@ use shoal_proto::error::Failure;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use self::spool::spool;
+use super::api::attach::{AttachInput, Input};
+use super::api::detach::DetachScanner;
 use super::api::{AttachOptions, AttachStreams, LogOptions, OutputFrame, OutputKind, OutputStream};
-use super::attach::{AttachInput, Input};
-use super::detach::DetachScanner;
 use super::instance::Container;
 use super::lifecycle::Phase;
-use super::log_stream;
-use super::spool::spool;
+use super::logs::log_stream;
 use crate::engine::Inner;
 use shoal_runtime::shim::client::{self as shim, AttachEvent, AttachOutput, Attachment, Shim};
 

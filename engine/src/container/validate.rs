@@ -9,6 +9,7 @@ mod limits;
 pub mod logging;
 mod namespaces;
 mod platform;
+pub(crate) mod security;
 mod support;
 mod update;
 
@@ -16,7 +17,8 @@ pub use fill_in::fill_in;
 pub(crate) use support::Support;
 pub use update::update;
 
-use super::signal;
+use super::lifecycle::signal;
+use super::network::{bandwidth, endpoint, ports};
 use crate::cdi;
 use shoal_host::options::EngineOptions;
 use shoal_model::{ContainerConfig, HealthConfig, HostConfig, RestartPolicy};
@@ -49,7 +51,7 @@ pub fn config(config: &ContainerConfig) -> Result<(), Failure> {
     if !config.stop_signal.is_empty() {
         signal::parse(&config.stop_signal)?;
     }
-    super::endpoint::check_mac(&config.mac_address)?;
+    endpoint::check_mac(&config.mac_address)?;
     if config.hostname.len() > LONGEST_HOST_NAME || config.domainname.len() > LONGEST_HOST_NAME {
         return invalid(format!(
             "invalid hostname or domain name: longer than {LONGEST_HOST_NAME} bytes"
@@ -96,7 +98,7 @@ fn unknown_health_check(config: &ContainerConfig) -> Option<String> {
 pub fn ignored(config: &ContainerConfig, host: &HostConfig) -> Vec<String> {
     let exposed = config.exposed_ports.iter().flatten().map(|(port, _)| port);
     let ports = exposed
-        .filter(|port| super::ports::parse_port(port).is_err())
+        .filter(|port| ports::parse_port(port).is_err())
         .map(|port| format!("The exposed port {port:?} is invalid and has no effect"));
     let mode = namespaces::keeps_ids(host)
         .then(|| format!("The user namespace mode {} has no effect", host.userns_mode));
@@ -136,14 +138,14 @@ pub fn host_config(
     runtime(options, &host.runtime)?;
     platform::check(host)?;
     capabilities(host)?;
-    super::security::check(&options.containers, host)?;
+    security::check(&options.containers, host)?;
     logging::LogOptions::read(&host.log_config)?;
     namespaces::check(config, host)?;
-    super::bandwidth::check(host)?;
+    bandwidth::check(host)?;
     remapped(options, host)?;
     tmpfs(host)?;
-    super::ports::refuse_ranges(host)?;
-    super::ports::publish_list(config, host)?;
+    ports::refuse_ranges(host)?;
+    ports::publish_list(config, host)?;
     name_resolution(host)?;
     storage_options(host)?;
     cdi::names(host.device_requests.as_deref().unwrap_or_default())?;

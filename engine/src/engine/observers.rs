@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use super::Inner;
 use crate::container::instance::Container;
-use crate::container::registry::Registry;
+use crate::container::record::registry::Registry;
 use crate::events::Events;
 use crate::volume::VolumeUsers;
 use shoal_image::{Digest, ImageEvent, ImageObserver, ImageUser, ImageUsers};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Inner;
-use crate::container::defaults;
+use crate::container::config::defaults;
 use crate::container::lifecycle::Phase;
 use crate::container::mounts::docker_paths;
 use crate::container::validate::Support;

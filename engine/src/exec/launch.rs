@@ -11,10 +11,11 @@ use shoal_runtime::shim::protocol::{FailureKind, RuntimeFailure};
 use shoal_runtime::spec::{self, ExecBasis};
 
 use crate::apparmor;
-use crate::container::environment::Environment;
+use crate::container::config::environment::Environment;
 use crate::container::instance::Container;
+use crate::container::launch::exec_user;
+use crate::container::network::links;
 use crate::container::record::Record;
-use crate::container::{exec_user, links};
 use crate::engine::Inner;
 
 /// Starts the shim of an exec. The command does not run yet.

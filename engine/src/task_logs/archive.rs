@@ -20,8 +20,8 @@ use shoal_runtime::logs::file::numbered;
 
 use super::budget::{Budget, Disk};
 use super::lacks_own_limit;
-use crate::container::log_reader::{LogCursor, LogFormat};
-use crate::container::log_source::json_file;
+use crate::container::logs::log_reader::{LogCursor, LogFormat};
+use crate::container::logs::log_source::json_file;
 use crate::container::record::Record;
 use crate::usage::task_of;
 

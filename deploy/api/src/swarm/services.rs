@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use shoal_engine::container::names;
+use shoal_engine::container::record::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::slot::is_up_to_date;

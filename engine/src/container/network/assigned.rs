@@ -7,10 +7,9 @@ use shoal_model::EndpointSettings;
 use shoal_network::EndpointInfo;
 
 use super::super::instance::Container;
-use super::super::ports;
 use super::super::record::{ClusterEndpoint, Record};
 use super::names::{SHORT_ID, note_overlay, replace_prefixes};
-use super::{Mode, host, mode};
+use super::{Mode, host, mode, ports};
 use crate::engine::Inner;
 
 /// Completes the record of a running container whose start the previous daemon has not recorded.

@@ -9,13 +9,12 @@ use std::time::Duration;
 use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 
-use super::super::files;
 use super::super::instance::Container;
 use super::super::lifecycle::Phase;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
 use super::names::{SHORT_ID, gone, is_local, is_prefix, note_overlay, overlay_id};
-use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
+use super::{Mode, attach_one, endpoint, files, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster, ClusterAddress};
 use crate::engine::Inner;
 use shoal_engine_sys::ip;

@@ -8,11 +8,10 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::assigned::{fill, store_ports};
 use super::names::{self, replace_ids};
-use super::{Mode, attach_one, attachment, host, mode, tell};
+use super::{Mode, attach_one, attachment, endpoint, files, host, links, mode, tell};
 use crate::cluster::Cluster;
 use crate::container::instance::Container;
 use crate::container::record::Record;
-use crate::container::{endpoint, files, links};
 use crate::engine::Inner;
 
 /// Connects a container to another network: immediately if it is running, otherwise at its next

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use shoal_network::EndpointOptions;
 
-use crate::container::endpoint;
+use super::endpoint;
 use crate::container::record::Record;
 use crate::engine::Inner;
 

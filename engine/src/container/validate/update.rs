@@ -24,7 +24,7 @@ pub fn update(host: &mut HostConfig, update: &UpdateRequest) -> Result<Vec<Strin
 
     let warnings = supported(&mut next)?;
     limits::check(&next)?;
-    crate::container::bandwidth::check(&next)?;
+    crate::container::network::bandwidth::check(&next)?;
     *host = next;
     Ok(warnings)
 }
