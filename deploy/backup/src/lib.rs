@@ -22,7 +22,7 @@ mod point;
 mod repair;
 mod repository;
 mod restic;
-mod restore;
+mod restore_copies;
 mod room;
 mod standby;
 mod worker;

@@ -25,7 +25,7 @@ use crate::folder::{exchange_keys, mark};
 use crate::job::{Job, Membership, begin_change, blocking, for_each};
 use crate::offer::{Offer, Offered, discard};
 use crate::repository::Restic;
-use crate::{check, files, keys, point, repair, restic, restore, standby};
+use crate::{check, files, keys, point, repair, restic, restore_copies, standby};
 
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 
@@ -157,7 +157,7 @@ impl Worker {
                 tags,
             } => return self.save(job, &repository, &point, &host, &tags).await,
             Order::Restore(order) => outcome.point = Some(self.restore(job, order).await?),
-            Order::TakeRestored(point) => restore::take(job, point).await?,
+            Order::TakeRestored(point) => restore_copies::take(job, point).await?,
             Order::BorrowRestored { point, ticket } => {
                 outcome.point = Some(self.borrow_restored(job, point, ticket).await?);
             }
@@ -211,8 +211,9 @@ impl Worker {
     async fn restore(&self, job: &Job, order: Restore) -> Result<Point, Failure> {
         let Restore { at, stays, .. } = order;
         let (names, items): (Vec<_>, Vec<_>) = order.items.into_iter().unzip();
-        let items = restore::described(job, items);
-        let spares = restore::run(job, &order.repository, &order.snapshot, &names, &items).await?;
+        let items = restore_copies::described(job, items);
+        let spares =
+            restore_copies::run(job, &order.repository, &order.snapshot, &names, &items).await?;
         if stays {
             for_each(&items, &spares, move |_, spare| spare.finish(at)).await?;
         }
@@ -234,7 +235,7 @@ impl Worker {
     ) -> Result<Point, Failure> {
         Ok(self.offer(Offer {
             ticket,
-            spares: restore::receive(job, &point).await?,
+            spares: restore_copies::receive(job, &point).await?,
             items: point.items,
             at: point.at,
             is_temporary: true,

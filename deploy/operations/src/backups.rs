@@ -8,7 +8,7 @@ mod catalog;
 mod commands;
 mod keys;
 mod password;
-mod restore;
+mod restore_request;
 mod site;
 mod target;
 
@@ -20,7 +20,7 @@ use shoal_manager::duty::backups::Nodes;
 pub use shoal_manager::duty::backups::Reporter;
 
 pub use self::catalog::Selection;
-pub use self::restore::{Wish, promotion};
+pub use self::restore_request::{Wish, promotion};
 pub use self::target::list_targets;
 use crate::admission::Admission;
 use crate::outside::RealOutside;

@@ -13,7 +13,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
 use shoal_manager::duty::backups::{Nodes, Reporter, STATE, follow, pseudo_item, snapshot};
-use shoal_manager_core::data::backups::restore::awaited;
+use shoal_manager_core::data::backups::restore_choice::awaited;
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
 use shoal_node::control::RestoreRequest;
@@ -28,7 +28,7 @@ use tokio_util::io::ReaderStream;
 
 use super::Backups;
 use super::password::note_password;
-use super::restore::{Catalog, Wish};
+use super::restore_request::{Catalog, Wish};
 use super::target::{location, options, or_default};
 use crate::admission::send_own;
 use crate::outside::start_here;

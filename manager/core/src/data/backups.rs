@@ -8,7 +8,7 @@ pub mod cover;
 pub mod due;
 pub(crate) mod findings;
 pub(crate) mod records;
-pub mod restore;
+pub mod restore_choice;
 pub mod retention;
 pub mod soundness;
 mod standbys;

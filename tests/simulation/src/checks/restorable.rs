@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use shoal_manager::duty::backups::snapshot;
-use shoal_manager_core::data::backups::{restore, soundness};
+use shoal_manager_core::data::backups::{restore_choice, soundness};
 use shoal_manager_core::report::trouble::{self, Outside, Trouble};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::promotion;
@@ -73,7 +73,7 @@ fn saved(world: &World, store: &Store, now: Timestamp) -> Result<Rows, String> {
     let repository = &world.outside().repository;
     let all = repository.backups.iter();
     let all = Vec::from_iter(all.filter_map(|one| snapshot(&one.saved)));
-    let newest = restore::newest(store, all.iter(), &vault_volumes(store), now);
+    let newest = restore_choice::newest(store, all.iter(), &vault_volumes(store), now);
     let rows = repository.read(&newest.ok_or("there is no backup")?.id);
     rows.map_err(|failure| failure.message)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use shoal_manager::duty::backups::{Found, Nodes, Reporter, restore, snapshots, target_in};
-use shoal_manager_core::data::backups::restore::{check_destination, destination, newest};
+use shoal_manager_core::data::backups::restore_choice::{check_destination, destination, newest};
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;

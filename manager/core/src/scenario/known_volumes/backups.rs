@@ -14,7 +14,7 @@ use shoal_proto::time::Timestamp;
 use super::*;
 use crate::cluster::recovery::{self, Survivor};
 use crate::data::backups::retention::{Snapshot, expired};
-use crate::data::backups::{Subject, due, restore, review, turns};
+use crate::data::backups::{Subject, due, restore_choice, review, turns};
 use crate::report::trouble::{self, Kind};
 
 const HOUR: u64 = 3600;
@@ -488,9 +488,9 @@ fn a_new_site_runs_no_job_and_starts_no_task_without_its_data() {
     assert_eq!(site.world.store.tasks_of_service(job).count(), 0);
     assert!(site.world.problems().contains(&"unconfirmed".to_owned()));
 
-    let awaited = restore::awaited(&site.world.store).concat();
+    let awaited = restore_choice::awaited(&site.world.store).concat();
     assert_eq!(
-        restore::destination(&site.world.store, &awaited),
+        restore_choice::destination(&site.world.store, &awaited),
         Ok(node(2))
     );
     let at = site.world.now;
@@ -614,7 +614,8 @@ fn a_restore_takes_neither_an_empty_backup_nor_that_of_another_replica() {
         let early = all
             .iter()
             .filter(|one| until.is_none_or(|until| one.at <= until));
-        restore::newest(&site.world.store, early, &own, Timestamp::MAX).map(|one| one.id.as_str())
+        restore_choice::newest(&site.world.store, early, &own, Timestamp::MAX)
+            .map(|one| one.id.as_str())
     };
     assert_eq!(
         [newest(None), newest(Some(1)), newest(Some(0))],

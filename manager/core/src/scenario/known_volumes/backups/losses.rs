@@ -106,12 +106,12 @@ fn a_restore_after_an_empty_start_brings_the_lost_data_to_the_present_volume() {
     let present = [site.rows(number)];
     let all = [(1, lost), (2, present[0].id)].map(|(day, id)| snapshot(&site, day, id, 1));
     let default = |site: &Site| {
-        let found = restore::newest(&site.world.store, all.iter(), &present, Timestamp::MAX);
+        let found = restore_choice::newest(&site.world.store, all.iter(), &present, Timestamp::MAX);
         found.unwrap().id.clone()
     };
     assert_eq!(default(&site), "1");
     assert_eq!(
-        restore::present(&site.world.store, &site.rows(1), &all[0]).id,
+        restore_choice::present(&site.world.store, &site.rows(1), &all[0]).id,
         present[0].id
     );
 

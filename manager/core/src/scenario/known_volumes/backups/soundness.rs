@@ -263,7 +263,7 @@ fn no_clock_decides_which_backup_is_the_last() {
     };
     let now = Timestamp::from_seconds(400 * DAY);
     let last = |all: &[Snapshot]| {
-        restore::newest(&site.world.store, all.iter(), &own, now)
+        restore_choice::newest(&site.world.store, all.iter(), &own, now)
             .unwrap()
             .id
             .clone()
@@ -322,7 +322,7 @@ fn a_deleted_snapshot_is_missed_and_a_partial_one_is_noticed() {
         .iter()
         .map(|one| (one.name.clone(), one.id))
         .collect();
-    let is_outdated = |volumes| restore::has_newer_part([&rows].into_iter(), &both, volumes);
+    let is_outdated = |volumes| restore_choice::has_newer_part([&rows].into_iter(), &both, volumes);
     assert!(is_outdated(&volumes) && !is_outdated(&volumes[..1]));
 }
 

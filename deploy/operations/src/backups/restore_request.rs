@@ -8,7 +8,7 @@ use shoal_manager::ManagerHandle;
 use shoal_manager::duty::backups::{
     Found, Nodes, Reporter, compare, output_name, restore, size, snapshots, target_in, try_out,
 };
-use shoal_manager_core::data::backups::restore::{
+use shoal_manager_core::data::backups::restore_choice::{
     check_destination, destination, has_newer_part, newest, present,
 };
 use shoal_manager_core::data::backups::retention::Snapshot;
