@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::Context as _;
 use shoal_cli::pass_on;
-use shoal_client::{Client, Endpoint};
+use shoal_cli_client::{Client, Endpoint};
 use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error, Response};
 use shoal_proto::spec::dashboard::PORT;
 use tokio::runtime::Builder;

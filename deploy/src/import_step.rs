@@ -18,7 +18,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{Labels, Volume, from_slice};
 use shoal_cli::create_image;
-use shoal_client::{Client, Endpoint, is_not_found};
+use shoal_cli_client::{Client, Endpoint, is_not_found};
 use shoal_copier::{Control, Pass, Target, mirror};
 use shoal_engine_sys::fs::{Directory, replace_file};
 use shoal_fleet::import::images::copy_image;

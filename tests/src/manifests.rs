@@ -177,9 +177,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("shoal-doctor", &["shoal-proto"]),
     ("shoal-provision", &["shoal-api-types", "shoal-proto"]),
     ("shoal-dashboard", &["shoal-kit", "shoal-proto"]),
-    ("shoal-client-program", &["shoal-cli", "shoal-render"]),
+    ("shoal-client", &["shoal-cli", "shoal-render"]),
     (
-        "shoal-client",
+        "shoal-cli-client",
         &[
             "shoal-api-types",
             "shoal-provision",
@@ -191,7 +191,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-fleet",
         &[
-            "shoal-client",
+            "shoal-cli-client",
             "shoal-render",
             "shoal-provision",
             "shoal-doctor",
@@ -203,7 +203,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-cli",
         &[
-            "shoal-client",
+            "shoal-cli-client",
             "shoal-render",
             "shoal-fleet",
             "shoal-dashboard",
@@ -226,7 +226,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-agent",
             "shoal-engine-sys",
-            "shoal-client",
+            "shoal-cli-client",
             "shoal-render",
         ],
     ),
@@ -273,7 +273,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-operations",
             "shoal-api",
             "shoal-cli",
-            "shoal-client",
+            "shoal-cli-client",
             "shoal-render",
             "shoal-fleet",
             "shoal-lab",
@@ -432,7 +432,7 @@ fn the_client_uses_no_crate_that_needs_linux() {
         "inotify",
     ];
     let packages = packages();
-    let mut reached = vec!["shoal-client-program"];
+    let mut reached = vec!["shoal-client"];
     let mut next = 0;
     while let Some(name) = reached.get(next).copied() {
         let found = packages.iter().filter(|package| package.name == name);

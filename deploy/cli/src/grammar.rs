@@ -1,7 +1,7 @@
 //! The top-level commands and the text of `shoal --help`.
 
 use clap::{Command, Parser, Subcommand};
-use shoal_client::Scope;
+use shoal_cli_client::Scope;
 
 use crate::Grammar;
 use crate::commands::advisory::AdvisoryArgs;

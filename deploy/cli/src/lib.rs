@@ -17,7 +17,7 @@
 //! - Commands decode responses into the types of `shoal_api_types`. Absent and `null` members read
 //!   as empty, so a command works with older and newer daemons, and with dockerd. Unknown members
 //!   survive, because `inspect` prints the JSON itself and an update goes through a `Document`.
-//! - The commands for containers and images read JSON by path (`shoal_client::look`). New commands must not.
+//! - The commands for containers and images read JSON by path (`shoal_cli_client::look`). New commands must not.
 //! - Exit codes are docker's: 125 for a usage error, 1 for an unknown command.
 //! - No command repeats a write. A command that changes one machine uses only the first manager of its context
 //!   (`parse/scope.rs`).
@@ -35,7 +35,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
-use shoal_client::ssh::session;
+use shoal_cli_client::ssh::session;
 use shoal_render::exit::Exit;
 use shoal_render::output;
 

@@ -10,7 +10,7 @@ use super::cluster::{PORT, wait_for_tokens};
 use super::daemon::client;
 use super::fake_agents::{self, FakeAgentsOptions};
 use super::layout::{Lab, Role};
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use shoal_render::exit::fail;
 use shoal_render::output;
 

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::daemon::client;
 use super::layout::{Host, Lab, Role};
-use shoal_client::Client;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Client;
+use shoal_cli_client::look::Look as _;
 use shoal_render::exit::fail;
 use shoal_render::output;
 

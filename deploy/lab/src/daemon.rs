@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::layout::{Engine, Host, Lab};
 use super::process::Process;
 use super::{namespace, tool};
-use shoal_client::{Client, Endpoint};
+use shoal_cli_client::{Client, Endpoint};
 use shoal_render::exit::fail;
 
 const POLL: Duration = Duration::from_millis(20);

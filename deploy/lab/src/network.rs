@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::layout::{Host, Lab};
 use super::namespace;
 use super::tool::ip;
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 
 /// Creates the switch and the link from this machine to it, unless they exist.
 pub(super) fn ensure_switch(lab: &Lab) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::layout::{Lab, Role};
 use super::{NameArgs, cluster, daemon, network};
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use shoal_render::listing::{Listing, row};
 
 const LISTING: Listing = Listing {

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use shoal_client::ssh::login::Login;
-use shoal_client::ssh::session;
-use shoal_client::ssh::shell::OPTIONS;
-use shoal_client::ssh::shell::{ControlSocket, Master, Root, Session, Shell};
+use shoal_cli_client::ssh::login::Login;
+use shoal_cli_client::ssh::session;
+use shoal_cli_client::ssh::shell::OPTIONS;
+use shoal_cli_client::ssh::shell::{ControlSocket, Master, Root, Session, Shell};
 use shoal_kit::entropy::Entropy;
 use shoal_render::prompt;
 use shoal_render::terminal;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
 use serde_json::json;
 use shoal_api_types::ReconnectBody;
-use shoal_client::Client;
+use shoal_cli_client::Client;
 use tokio::time::{Instant, sleep, timeout};
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);

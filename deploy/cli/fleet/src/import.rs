@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::future::LocalBoxFuture;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_provision::import::{Error, Group, Options, Phase, Plan, Record, Survey, plan};
 use shoal_render::exit::fail;
 use shoal_render::output;

@@ -1,7 +1,7 @@
 //! Examines a machine, and brings a release there without touching its daemon.
 
 use anyhow::{Context as _, anyhow};
-use shoal_client::ssh::shell::Shell;
+use shoal_cli_client::ssh::shell::Shell;
 use shoal_provision::layout::{BACKUP, BACKUP_KEY, GUARD, NEW_PACKAGE, NEW_PROGRAM};
 use shoal_provision::probe::{self, Facts};
 use tokio::io::BufReader;

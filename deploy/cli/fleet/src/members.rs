@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use shoal_api_types::Node;
-use shoal_client::Client;
-use shoal_client::ssh::login::Login;
-use shoal_client::ssh::shell::Shell;
+use shoal_cli_client::Client;
+use shoal_cli_client::ssh::login::Login;
+use shoal_cli_client::ssh::shell::Shell;
 use shoal_provision::{LOGIN_LABEL, name_of};
 use shoal_render::order::natural;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::future::LocalBoxFuture;
 use shoal_api_types::{ClusterVolume, DrainedVolume, NeededImage, Node};
-use shoal_client::context::Context;
-use shoal_client::ssh::login::Login;
-use shoal_client::ssh::shell::Shell;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::ssh::login::Login;
+use shoal_cli_client::ssh::shell::Shell;
 use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of, remove};
 use shoal_render::output;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use shoal_client::context::Context;
-use shoal_client::contexts::Store;
-use shoal_client::ssh::login::Login;
-use shoal_client::{Endpoint, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::contexts::Store;
+use shoal_cli_client::ssh::login::Login;
+use shoal_cli_client::{Endpoint, is_not_found};
 
 use super::daemon::{Membership, promptly};
 

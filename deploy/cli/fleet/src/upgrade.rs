@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::LocalBoxFuture;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_provision::layout::{BACKUP, GUARD};
 use shoal_provision::upgrade::{self, Marker};

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{
     AdvisoryChange, AdvisorySet, check_advisory_import_size, check_advisory_size,
 };
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::exit::Failures;
 use shoal_render::human::{self, printable};
 use shoal_render::listing::{Listing, Row, row};

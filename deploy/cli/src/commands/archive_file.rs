@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use shoal_client::Request;
-use shoal_client::stream::Source;
+use shoal_cli_client::Request;
+use shoal_cli_client::stream::Source;
 use shoal_kit::entropy::Entropy;
 use shoal_render::exit::fail;
 use shoal_render::terminal;

@@ -4,8 +4,8 @@
 use std::io::Write as _;
 
 use anyhow::Context as _;
-use shoal_client::Client;
-use shoal_client::stream::{Channel, Demultiplexer, Hijacked, Source};
+use shoal_cli_client::Client;
+use shoal_cli_client::stream::{Channel, Demultiplexer, Hijacked, Source};
 use shoal_render::exit::silent;
 use shoal_render::terminal::{self, DetachFilter, RawMode};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};

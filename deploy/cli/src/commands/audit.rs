@@ -5,7 +5,7 @@ use clap::Args;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use shoal_api_types::{AuditEntry, AuditList};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::printable;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::output;

@@ -9,8 +9,8 @@ mod target;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::Backup;
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_proto::time::Timestamp;
 use shoal_render::exit::Failures;
 use shoal_render::listing::{Listing, Row, row};

@@ -7,7 +7,7 @@ mod usage;
 
 use clap::{Args, Subcommand};
 use shoal_build_client::connection::Connection;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::exit::fail;
 
 use super::image_build::BuildArgs;

@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use shoal_client::context::Context;
-use shoal_client::escape;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
+use shoal_cli_client::look::Look as _;
 use shoal_render::listing::{Listing, row};
 use shoal_render::output;
 

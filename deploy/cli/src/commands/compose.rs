@@ -31,8 +31,8 @@ use std::num::NonZeroU16;
 
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
-use shoal_client::Endpoint;
-use shoal_client::context::Context;
+use shoal_cli_client::Endpoint;
+use shoal_cli_client::context::Context;
 use shoal_compose::Project;
 use shoal_compose::machine::TARGET;
 use shoal_render::output;

@@ -16,7 +16,7 @@ pub(crate) mod view;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 
 /// Manage containers
 #[derive(Debug, Args)]
@@ -114,6 +114,9 @@ impl ContainerCommand {
 pub(super) async fn inspect(context: &Context, name: &str) -> anyhow::Result<Value> {
     context
         .client
-        .fetch(format!("/containers/{}/json", shoal_client::escape(name)))
+        .fetch(format!(
+            "/containers/{}/json",
+            shoal_cli_client::escape(name)
+        ))
         .await
 }

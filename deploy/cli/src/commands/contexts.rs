@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use shoal_client::contexts::{self as store, DEFAULT, Entry, Store, TlsFile};
-use shoal_client::credentials::config_file::ConfigFile;
-use shoal_client::endpoint::tls;
+use shoal_cli_client::contexts::{self as store, DEFAULT, Entry, Store, TlsFile};
+use shoal_cli_client::credentials::config_file::ConfigFile;
+use shoal_cli_client::endpoint::tls;
 use shoal_render::exit::Failures;
 use shoal_render::{output, terminal};
 

@@ -3,9 +3,9 @@
 use anyhow::Context as _;
 use clap::Args;
 use http::StatusCode;
-use shoal_client::context::Context;
-use shoal_client::contexts;
-use shoal_client::{ApiError, Client, Request, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::contexts;
+use shoal_cli_client::{ApiError, Client, Request, is_not_found};
 use shoal_dashboard::{Backend, Call, Dashboard, Edit, Error, Response};
 use shoal_proto::spec::dashboard::SECRET_HEADER;
 use shoal_render::{output, terminal};

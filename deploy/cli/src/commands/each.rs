@@ -1,7 +1,7 @@
 //! Commands that send one request for each of their arguments, and continue after a failure.
 
 use futures::{StreamExt as _, TryFutureExt as _};
-use shoal_client::Request;
+use shoal_cli_client::Request;
 use shoal_render::exit::Failures;
 use shoal_render::output;
 

@@ -18,10 +18,10 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::escape;
-use shoal_client::image_name::split_name;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
+use shoal_cli_client::image_name::split_name;
+use shoal_cli_client::look::Look as _;
 use shoal_render::exit::Failures;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::{human, output};
@@ -182,7 +182,7 @@ impl RmArgs {
                 request = request.query("platforms", platform);
             }
             let answer = match request.json().await {
-                Err(error) if self.force && shoal_client::is_not_found(&error) => {
+                Err(error) if self.force && shoal_cli_client::is_not_found(&error) => {
                     output::note(format!("{error}"));
                     continue;
                 }

@@ -37,7 +37,7 @@ use shoal_build_client::run::{self, Outcome, Worker};
 use shoal_build_client::session::outputs::{OutputFile, Target};
 use shoal_build_client::session::{self, Services, agents::Agents, secrets::Secrets};
 use shoal_build_client::{failure, history};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::exit::fail;
 use shoal_render::output;
 use tonic::Status;

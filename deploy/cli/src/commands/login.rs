@@ -4,10 +4,10 @@ use std::io::Read as _;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::credentials::{Credentials, Logins, Registry, Stored};
-use shoal_client::look::Look as _;
-use shoal_client::status_of;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::{Credentials, Logins, Registry, Stored};
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::status_of;
 use shoal_render::exit::silent;
 use shoal_render::prompt::Prompt;
 use shoal_render::{output, terminal};

@@ -1,8 +1,8 @@
 //! The `logout` command.
 
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::credentials::{Logins, Registry};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::{Logins, Registry};
 use shoal_render::output;
 
 /// Log out from a registry

@@ -6,7 +6,7 @@ mod remove;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
-use shoal_client::ssh::login::Login;
+use shoal_cli_client::ssh::login::Login;
 use shoal_fleet::members::NodeLogins;
 use shoal_fleet::release::Own;
 

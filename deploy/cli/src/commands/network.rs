@@ -10,8 +10,8 @@ use shoal_api_types::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamPool, NetworkConnect, NetworkCreate,
     NetworkCreateResponse, NetworkDisconnect, NetworkReference, NetworkSummary,
 };
-use shoal_client::context::Context;
-use shoal_client::{Filters, escape};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Filters, escape};
 use shoal_render::human::listed_id;
 use shoal_render::listing::{Listing, Row, row, with_labels};
 use shoal_render::output;
@@ -481,7 +481,7 @@ impl RmArgs {
                 .done()
                 .await
             {
-                Err(error) if force && shoal_client::is_not_found(&error) => Ok(false),
+                Err(error) if force && shoal_cli_client::is_not_found(&error) => Ok(false),
                 result => result.map(|()| true),
             }
         })

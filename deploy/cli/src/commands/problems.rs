@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use shoal_api_types::ListedProblem;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::syntax::duration;
 use shoal_render::human::{self, printable};
 use shoal_render::{exit, output};

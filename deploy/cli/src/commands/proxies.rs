@@ -1,8 +1,8 @@
 //! The proxies of the client's configuration file, which containers and builds get as variables.
 
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::look::{Look as _, set};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::{Look as _, set};
 
 /// Names in the configuration file, and their variables.
 const PROXIES: [(&str, &str); 5] = [

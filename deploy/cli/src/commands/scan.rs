@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde::de::value::{Error, StrDeserializer};
 use shoal_api_types::{GapKind, ScanReport, Vulnerability};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::spec::vulnerability::Severity;
 use shoal_proto::time::Timestamp;
 use shoal_render::exit::fail;

@@ -30,9 +30,9 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{
     Distribution, Document, ImagePlatform, NetworkSummary, Platform, Service, ServiceSpec,
 };
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::{Filters, escape};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::{Filters, escape};
 use shoal_proto::object::rollout::Hold;
 use shoal_render::exit::Failures;
 use shoal_render::output;

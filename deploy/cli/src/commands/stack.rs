@@ -12,8 +12,8 @@ mod view;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};
-use shoal_client::context::Context;
-use shoal_client::{Filters, escape, is_not_found, unless_missing};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Filters, escape, is_not_found, unless_missing};
 use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 const STACKS: &str = "/shoal/v1/stacks";

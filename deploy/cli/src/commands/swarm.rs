@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use shoal_api_types::{ClusterSpec, InitBody, JoinBody, UnlockBody};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_fleet::release::Own;
 use shoal_proto::extension::ENCRYPTION_KEY_GENERATION;
 use shoal_render::output;

@@ -11,10 +11,10 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
-use shoal_client::stream::each_document;
-use shoal_client::{Filters, escape, is_not_found, status_of};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::stream::each_document;
+use shoal_cli_client::{Filters, escape, is_not_found, status_of};
 use shoal_render::exit::{Failures, fail};
 use shoal_render::human::printable;
 use shoal_render::output;

@@ -7,8 +7,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::json;
 use shoal_api_types::{RouteHostsChange, User};
-use shoal_client::context::Context;
-use shoal_client::{Request, escape};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Request, escape};
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::{human, output};
 

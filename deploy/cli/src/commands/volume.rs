@@ -8,8 +8,8 @@ mod settle;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_render::output;
 
 use super::each;

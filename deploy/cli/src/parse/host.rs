@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use shoal_client::context::Context;
-use shoal_client::credentials::config_file::ConfigFile;
-use shoal_client::endpoint::default_host;
-use shoal_client::endpoint::tls;
-use shoal_client::{Client, Endpoint, Scope, contexts};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::config_file::ConfigFile;
+use shoal_cli_client::endpoint::default_host;
+use shoal_cli_client::endpoint::tls;
+use shoal_cli_client::{Client, Endpoint, Scope, contexts};
 use shoal_render::exit::fail;
 use shoal_render::output;
 

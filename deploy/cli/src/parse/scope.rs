@@ -1,7 +1,7 @@
 //! The scope of each command.
 
 use clap::ArgMatches;
-use shoal_client::Scope;
+use shoal_cli_client::Scope;
 
 /// Commands with a scope, separated by commas. A subcommand's entry precedes that of its parent.
 /// Commands without an entry concern the cluster.

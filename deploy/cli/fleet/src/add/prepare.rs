@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
-use shoal_client::ssh::shell::{Failed, Shell};
+use shoal_cli_client::ssh::shell::{Failed, Shell};
 use shoal_doctor::{Report, Severity};
 use shoal_provision::add::Machine;
 use shoal_provision::layout::{GROUP, NEW_PACKAGE, NEW_PROGRAM, SOCKET};

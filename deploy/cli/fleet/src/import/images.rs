@@ -8,10 +8,10 @@ use futures::future::try_join_all;
 use http_body_util::BodyExt as _;
 use serde::Deserialize;
 use shoal_api_types::{Document, ServiceSpec};
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::image_name::Name;
-use shoal_client::stream::each_document;
-use shoal_client::{Client, unless_missing};
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::image_name::Name;
+use shoal_cli_client::stream::each_document;
+use shoal_cli_client::{Client, unless_missing};
 use shoal_provision::import::{Cutover, imported_tag};
 use shoal_render::output;
 

@@ -7,8 +7,8 @@ use futures::future::try_join_all;
 use serde::Deserialize as _;
 use serde_json::json;
 use shoal_api_types::{Labels, Node, PayloadSpec, ResolveImage, ServiceSpec};
-use shoal_client::context::Context;
-use shoal_client::{ApiError, Client};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{ApiError, Client};
 use shoal_provision::import::{Group, NodePair, VolumeCopy};
 use shoal_render::output;
 

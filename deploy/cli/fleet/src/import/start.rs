@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde_json::json;
 use shoal_api_types::{Accepted, Document, EndedTask, Node, Service, ServiceSpec, Task};
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::{ApiError, Client, Filters, unless_missing};
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::{ApiError, Client, Filters, unless_missing};
 use shoal_provision::import::{
     Cluster, Cutover, MovedService, PAUSED_LABEL, Stage, is_held, release, stages,
 };

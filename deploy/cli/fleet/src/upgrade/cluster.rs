@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use shoal_api_types::Node;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::extension::HOLD_LEVEL;
 use shoal_provision::layout::{BACKUP, BACKUP_KEY, SOCKET};

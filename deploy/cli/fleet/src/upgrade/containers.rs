@@ -6,7 +6,7 @@ use anyhow::ensure;
 use jiff::Timestamp;
 use serde::Deserialize;
 use shoal_api_types::{Labels, Task};
-use shoal_client::{Client, Filters, unless_missing};
+use shoal_cli_client::{Client, Filters, unless_missing};
 use shoal_provision::upgrade::{Fate, is_lost};
 
 use super::cluster::Cluster;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use shoal_client::ssh::shell::Session;
+use shoal_cli_client::ssh::shell::Session;
 use shoal_provision::layout::CLIENT_LOCK;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 

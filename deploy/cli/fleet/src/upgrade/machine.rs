@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use shoal_api_types::Node;
-use shoal_client::ssh::shell::Shell;
+use shoal_cli_client::ssh::shell::Shell;
 use shoal_provision::layout::GUARD;
 use shoal_provision::probe::Facts;
 use shoal_provision::upgrade::{Marker, Program};

@@ -1,8 +1,8 @@
 //! The command `backup accept`, which `service update` also sends when its flags end a protection.
 
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::{Request, escape, unless_missing};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Request, escape, unless_missing};
 use shoal_proto::spec::Cover;
 use shoal_render::{human, output};
 

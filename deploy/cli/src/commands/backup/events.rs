@@ -1,8 +1,8 @@
 //! Shows the progress of a long request about backups.
 
 use shoal_api_types::BackupEvent;
-use shoal_client::Request;
-use shoal_client::stream::each_document;
+use shoal_cli_client::Request;
+use shoal_cli_client::stream::each_document;
 use shoal_render::exit::fail;
 use shoal_render::{human, output};
 

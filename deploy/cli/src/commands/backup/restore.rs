@@ -1,8 +1,8 @@
 //! The commands `backup restore` and `backup try`.
 
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::{Request, escape};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Request, escape};
 
 use super::events::follow;
 use super::until;

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{BackupTarget, NewBackupTarget};
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_proto::object::backup::check::Checks;
 use shoal_render::listing::{Listing, Row, row};
 

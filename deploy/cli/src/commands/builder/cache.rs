@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_render::output;
 
 use crate::commands::archive_file::{Keep, save_to};

@@ -12,7 +12,7 @@ use shoal_build_client::run;
 use shoal_buildkit::control::{
     BuildHistoryEventType, BuildHistoryRecord, BuildHistoryRequest, UpdateBuildHistoryRequest,
 };
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::exit::Failures;
 use shoal_render::human::ago;
 use shoal_render::listing::{Listing, Row, row};

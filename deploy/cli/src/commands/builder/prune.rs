@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_buildkit::control::PruneRequest;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::decimal_size;
 use shoal_render::output;
 use shoal_render::prompt::confirm;

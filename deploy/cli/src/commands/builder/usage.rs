@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_buildkit::control::{DiskUsageRequest, UsageRecord};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::{ago, decimal_size};
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::output;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Command, FromArgMatches as _};
 use shoal_api_types::Service;
-use shoal_client::Filters;
-use shoal_client::Scope;
-use shoal_client::context::Context;
+use shoal_cli_client::Filters;
+use shoal_cli_client::Scope;
+use shoal_cli_client::context::Context;
 use shoal_proto::object::stack::NAMESPACE_LABEL;
 
 use crate::parse::host::{HostFlags, config_folder};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use shoal_client::look::Look as _;
-use shoal_client::status_of;
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::status_of;
 use shoal_render::{output, table, terminal};
 
 use super::Compose;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::anyhow;
 use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_compose::Project;
 use shoal_render::output;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use shoal_client::look::Look as _;
-use shoal_client::{is_not_found, status_of};
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::{is_not_found, status_of};
 use shoal_compose::machine::{Container, label};
 use shoal_compose::model::Service;
 use shoal_render::output;

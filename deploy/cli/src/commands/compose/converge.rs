@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use futures::FutureExt as _;
 use serde_json::Value;
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use shoal_compose::Project;
 use shoal_compose::machine::{self, Container, Recreate, Step, Surroundings, Template};
 use shoal_render::output;

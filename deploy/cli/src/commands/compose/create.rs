@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use bytes::Bytes;
 use serde_json::{Value, json};
-use shoal_client::look::{Look as _, set, set_list};
+use shoal_cli_client::look::{Look as _, set, set_list};
 use shoal_compose::Project;
 use shoal_compose::machine::{InlineFile, Template, inline_files, own_files};
 use shoal_render::output;
@@ -73,7 +73,7 @@ pub(super) async fn container(
     let created = request.json().await;
     drop(permit);
     let created = created.with_context(|| format!("cannot create a container of {service}"))?;
-    output::warnings(&shoal_client::look::warnings(&created));
+    output::warnings(&shoal_cli_client::look::warnings(&created));
 
     let id = created.text("Id");
     if let Err(error) = copy_files(compose, project, service, id).await {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use shoal_client::look::Look as _;
-use shoal_client::{escape, status_of};
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::{escape, status_of};
 use shoal_compose::Project;
 use shoal_render::exit::Failures;
 use shoal_render::output;

@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use serde_json::json;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_compose::machine::variables;
 use shoal_compose::model::Hook;
 

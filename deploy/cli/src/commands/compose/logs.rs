@@ -12,9 +12,9 @@ use anyhow::{Context as _, Error};
 use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use shoal_client::look::Look as _;
-use shoal_client::status_of;
-use shoal_client::stream::{Documents, Source};
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::status_of;
+use shoal_cli_client::stream::{Documents, Source};
 use shoal_compose::machine::Container;
 use shoal_render::output;
 

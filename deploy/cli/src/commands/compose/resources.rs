@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use futures::future::try_join_all;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::is_not_found;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::is_not_found;
+use shoal_cli_client::look::Look as _;
 use shoal_compose::Project;
 use shoal_compose::machine::{Container, label, resource};
 use shoal_render::output;
@@ -205,6 +205,6 @@ async fn create(
     let created = request.body(body).json().await;
     let created =
         created.with_context(|| project.diagnostic(&[section, key], "cannot be created"))?;
-    output::warnings(&shoal_client::look::warnings(&created));
+    output::warnings(&shoal_cli_client::look::warnings(&created));
     Ok(created)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
-use shoal_client::Filters;
+use shoal_cli_client::Filters;
 use shoal_compose::machine::{Container, label, services_of};
 use shoal_compose::model::Service;
 use shoal_compose::{Diagnostic, Project};

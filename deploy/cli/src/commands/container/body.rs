@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value, json};
-use shoal_client::look::{Look as _, set, set_list, set_some};
+use shoal_cli_client::look::{Look as _, set, set_list, set_some};
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 use shoal_proto::spec::Device;
 
@@ -440,7 +440,7 @@ pub(crate) fn endpoint(flag: &str) -> anyhow::Result<(String, Value)> {
                 let (key, value) = value
                     .split_once('=')
                     .context("driver-opt must be key=value")?;
-                shoal_client::look::object_at(&mut endpoint, "DriverOpts")
+                shoal_cli_client::look::object_at(&mut endpoint, "DriverOpts")
                     .insert(key.to_owned(), value.into());
             }
             _ => bail!(

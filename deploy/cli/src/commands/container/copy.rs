@@ -11,9 +11,9 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
-use shoal_client::stream::Source;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::stream::Source;
 use shoal_render::{human, output, terminal};
 
 use plan::{CopySource, Destination, directory_and_base};

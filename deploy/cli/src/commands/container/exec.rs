@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use anyhow::bail;
 use clap::Args;
 use serde_json::json;
-use shoal_client::ApiError;
-use shoal_client::context::Context;
-use shoal_client::look::{Look as _, set_some};
+use shoal_cli_client::ApiError;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::{Look as _, set_some};
 use shoal_render::exit::{fail, silent};
 use shoal_render::terminal;
 

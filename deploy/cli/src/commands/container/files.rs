@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::escape;
-use shoal_client::image_name::split_name;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
+use shoal_cli_client::image_name::split_name;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human::printable;
 use shoal_render::output;
 

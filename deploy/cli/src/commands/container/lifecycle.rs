@@ -3,9 +3,9 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use shoal_client::context::Context;
-use shoal_client::look::{self, Look as _, set, set_some};
-use shoal_client::{Filters, escape, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::{self, Look as _, set, set_some};
+use shoal_cli_client::{Filters, escape, is_not_found};
 use shoal_proto::network::bandwidth::Bandwidth;
 use shoal_render::exit::Failures;
 use shoal_render::{human, output};

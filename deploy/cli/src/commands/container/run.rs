@@ -7,10 +7,10 @@ use std::path::Path;
 use anyhow::{anyhow, bail};
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::look::{self, Look as _, set};
-use shoal_client::stream::Hijacked;
-use shoal_client::{escape, status_of};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::{self, Look as _, set};
+use shoal_cli_client::stream::Hijacked;
+use shoal_cli_client::{escape, status_of};
 use shoal_render::exit::{fail, is_silent, silent};
 use shoal_render::{output, terminal};
 

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::escape;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human::{binary_size, decimal_size3, listed_id};
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::refresh::RefreshFlags;

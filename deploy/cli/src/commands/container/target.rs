@@ -1,8 +1,8 @@
 //! The container that `exec`, `cp` and `top` work on.
 
 use shoal_api_types::TaskTarget;
-use shoal_client::context::Context;
-use shoal_client::{escape, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{escape, is_not_found};
 use shoal_render::exit::fail;
 
 /// The meaning of the name that the user gives.

@@ -3,10 +3,10 @@
 use anyhow::bail;
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::escape;
-use shoal_client::look::Look as _;
-use shoal_client::stream::Source;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::stream::Source;
 use shoal_render::{output, table};
 
 use super::target::Kind;

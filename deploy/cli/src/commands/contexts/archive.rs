@@ -7,8 +7,8 @@ use std::path::Component;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use shoal_api_types::CreatedUser;
-use shoal_client::contexts::{DOCKER, Entry, TlsFile};
-use shoal_client::look::set;
+use shoal_cli_client::contexts::{DOCKER, Entry, TlsFile};
+use shoal_cli_client::look::set;
 
 /// Largest archive that is read, as with docker.
 const SIZE_LIMIT: u64 = 10 << 20;

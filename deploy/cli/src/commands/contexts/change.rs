@@ -4,10 +4,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use shoal_client::Endpoint;
-use shoal_client::contexts::{DEFAULT, DOCKER, Entry, TlsFile};
-use shoal_client::endpoint::tls;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Endpoint;
+use shoal_cli_client::contexts::{DEFAULT, DOCKER, Entry, TlsFile};
+use shoal_cli_client::endpoint::tls;
+use shoal_cli_client::look::Look as _;
 use shoal_proto::syntax::boolean;
 use shoal_render::output;
 

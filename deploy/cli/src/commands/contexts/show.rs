@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
-use shoal_client::contexts::{DEFAULT, Entry};
+use shoal_cli_client::contexts::{DEFAULT, Entry};
 use shoal_render::exit::Failures;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::{human, output};
@@ -130,11 +130,11 @@ fn inspected(contexts: &Contexts<'_>, name: &str) -> anyhow::Result<Value> {
     };
 
     let mut object = entry.metadata.clone();
-    shoal_client::look::set(&mut object, "TLSMaterial", json!(files));
+    shoal_cli_client::look::set(&mut object, "TLSMaterial", json!(files));
     if !entry.managers().is_empty() {
-        shoal_client::look::set(&mut object, "Managers", contexts.store.managers(name)?);
+        shoal_cli_client::look::set(&mut object, "Managers", contexts.store.managers(name)?);
     }
     let storage = json!({"MetadataPath": metadata, "TLSPath": tls});
-    shoal_client::look::set(&mut object, "Storage", storage);
+    shoal_cli_client::look::set(&mut object, "Storage", storage);
     Ok(object)
 }

@@ -1,5 +1,5 @@
 use serde_json::json;
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use tempfile::TempDir;
 
 use super::change::set_docker;

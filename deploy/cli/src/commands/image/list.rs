@@ -4,9 +4,9 @@ use anyhow::bail;
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::Value;
-use shoal_client::Filters;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human;
 use shoal_render::listing::{Listing, Row, row};
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use shoal_client::Client;
+use shoal_cli_client::Client;
 use shoal_proto::syntax::platform::{go_architecture, host_architecture};
 use shoal_render::exit::fail;
 
@@ -90,7 +90,7 @@ fn platform(text: &str) -> anyhow::Result<Value> {
 
     let mut document = json!({"os": os, "architecture": go_architecture(architecture)});
     if !variant.is_empty() {
-        shoal_client::look::set(&mut document, "variant", variant);
+        shoal_cli_client::look::set(&mut document, "variant", variant);
     }
     Ok(document)
 }

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use http::Response;
 use hyper::body::Incoming;
 use serde_json::Value;
-use shoal_client::look::Look as _;
-use shoal_client::stream::each_document;
+use shoal_cli_client::look::Look as _;
+use shoal_cli_client::stream::each_document;
 use shoal_render::exit::fail;
 use shoal_render::{human, output, terminal};
 

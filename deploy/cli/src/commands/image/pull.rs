@@ -1,10 +1,10 @@
 //! The commands `pull` and `image pull`, and the pull that `run` and `create` begin.
 
 use clap::{Args, ValueEnum};
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::image_name::Name;
-use shoal_client::status_of;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::image_name::Name;
+use shoal_cli_client::status_of;
 use shoal_render::exit::fail;
 use shoal_render::exit::with_remark;
 use shoal_render::output;
@@ -157,7 +157,7 @@ impl PullFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_client::ApiError;
+    use shoal_cli_client::ApiError;
 
     fn flags(when: When) -> PullFlags {
         PullFlags { when, quiet: false }

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
 use shoal_render::exit::fail;
 use shoal_render::exit::with_remark;
 use shoal_render::output;

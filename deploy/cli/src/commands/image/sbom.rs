@@ -1,7 +1,7 @@
 //! The command `image sbom`.
 
 use clap::{Args, ValueEnum};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::printable;
 use shoal_render::output;
 use shoal_render::table::align;

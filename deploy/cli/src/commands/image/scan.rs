@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use clap::Args;
 use shoal_api_types::ScanReport;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::printable;
 use shoal_render::output;
 use shoal_render::table::align;

@@ -1,11 +1,11 @@
 //! The command `search`.
 
 use clap::Args;
-use shoal_client::Filters;
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::image_name::Name;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::image_name::Name;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human;
 use shoal_render::listing::{Listing, row};
 

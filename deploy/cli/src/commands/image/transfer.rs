@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::terminal;
 
 use super::platform::PlatformOption;

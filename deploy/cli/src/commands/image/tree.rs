@@ -1,9 +1,9 @@
 //! The flag `--tree` of `image ls` and `images`: every image with its platforms below it.
 
 use serde_json::Value;
-use shoal_client::Filters;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_render::{human, output, terminal};
 
 /// Width of the output if standard output is no terminal.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::credentials::CONFIG_HEADER;
-use shoal_client::image_name::Name;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::CONFIG_HEADER;
+use shoal_cli_client::image_name::Name;
+use shoal_cli_client::look::Look as _;
 
 use super::progress::{self, To};
 
@@ -52,5 +52,5 @@ async fn logins(context: &Context) -> anyhow::Result<String> {
     for repository in repositories.into_values() {
         logins.push(context.logins.for_image(repository).await);
     }
-    Ok(shoal_client::credentials::header(&logins))
+    Ok(shoal_cli_client::credentials::header(&logins))
 }

@@ -4,8 +4,8 @@ use anyhow::bail;
 use futures::future::BoxFuture;
 use shoal_build_client::connection::{Daemon, Stream};
 use shoal_build_client::session::{Account, Accounts};
-use shoal_client::credentials::{Logins, Registry};
-use shoal_client::{Client, is_not_found};
+use shoal_cli_client::credentials::{Logins, Registry};
+use shoal_cli_client::{Client, is_not_found};
 use shoal_render::output;
 
 /// Opens connections to the builder through the daemon's API.

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use shoal_build_client::request::Export;
 use shoal_build_client::session::content::Store;
 use shoal_build_client::session::outputs::Target;
-use shoal_client::image_name::Name;
+use shoal_cli_client::image_name::Name;
 use shoal_proto::syntax::boolean;
 
 /// An OCI layout. The daemon writes the contents, and the client writes the index.

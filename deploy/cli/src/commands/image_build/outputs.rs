@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{anyhow, bail};
 use shoal_build_client::request::Export;
 use shoal_build_client::session::outputs::Target;
-use shoal_client::credentials::Registry;
-use shoal_client::image_name::Name;
+use shoal_cli_client::credentials::Registry;
+use shoal_cli_client::image_name::Name;
 use shoal_proto::syntax::boolean;
 
 use crate::parse::csv;

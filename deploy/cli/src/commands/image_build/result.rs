@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use shoal_build_client::session::outputs::OutputFile;
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use shoal_proto::syntax::boolean;
 use shoal_render::exit::silent;
 use shoal_render::output;

@@ -7,7 +7,7 @@ use clap::Args;
 use shoal_build_client::StatusResponse;
 use shoal_build_client::progress::{Display, Mode};
 use shoal_build_client::session::secrets::Secret;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_compose::Project;
 use shoal_compose::machine::label;
 use shoal_compose::model::{Build, Pairs, Service};

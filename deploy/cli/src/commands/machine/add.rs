@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use shoal_client::Scope;
-use shoal_client::context::Context;
-use shoal_client::ssh::login::Login;
+use shoal_cli_client::Scope;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::ssh::login::Login;
 use shoal_fleet::add::{Addition, Addresses, Restore};
 use shoal_fleet::release::{Own, Release};
 use shoal_fleet::selection;

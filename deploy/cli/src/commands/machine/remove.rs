@@ -4,8 +4,8 @@ use std::path::Path;
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use shoal_client::Scope;
-use shoal_client::context::Context;
+use shoal_cli_client::Scope;
+use shoal_cli_client::context::Context;
 use shoal_fleet::remove::Removal;
 
 use super::LoginFlags;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
-use shoal_client::image_name::Name;
-use shoal_client::look::Look as _;
+use shoal_cli_client::image_name::Name;
+use shoal_cli_client::look::Look as _;
 
 /// Media types of images in Docker's form, and of lists of them.
 const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";

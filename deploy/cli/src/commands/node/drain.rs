@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use clap::Args;
 use shoal_api_types::{ClusterVolume, DrainStatus, DrainedTask};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::syntax::duration;
 use shoal_render::exit::fail;
 use shoal_render::output;

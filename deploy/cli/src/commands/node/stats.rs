@@ -3,8 +3,8 @@
 use clap::Args;
 use futures::future::try_join_all;
 use shoal_api_types::NodeUsage;
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_render::human::binary_size;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::order::natural;

@@ -1,7 +1,7 @@
 //! Names the backup targets whose folder would leave the cluster with a node.
 
 use shoal_api_types::{BackupTarget, Node};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_provision::name_of;
 use shoal_provision::remove::has_folder;
 use shoal_render::output;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use shoal_api_types::{GapKind, ScanReport, Vulnerability};
-use shoal_client::escape;
+use shoal_cli_client::escape;
 use shoal_proto::spec::vulnerability::Severity;
 
 /// Returns one run for all reports. Beside each report stands the name of its image or service.

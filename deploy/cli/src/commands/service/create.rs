@@ -7,8 +7,8 @@ use shoal_api_types::{
     Replicated, ReplicatedJob, SecretReference, ServiceMode, ServiceSpec, TaskSpec, Ulimit,
     capability,
 };
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
 use shoal_render::output;
 
 use super::flags::SpecFlags;
@@ -249,7 +249,7 @@ impl CreateArgs {
 /// Returns an image's name with a tag. As in docker, `latest` is added to a name that has neither a
 /// tag nor a digest.
 pub(super) fn with_tag(image: &str) -> String {
-    let (_, tag) = shoal_client::image_name::split_name(image);
+    let (_, tag) = shoal_cli_client::image_name::split_name(image);
     let is_id = image.len() == 64 && image.chars().all(|character| character.is_ascii_hexdigit());
     if !tag.is_empty() || image.contains('@') || is_id {
         image.to_owned()

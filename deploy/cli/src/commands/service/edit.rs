@@ -1,6 +1,6 @@
 //! Changes of a service that return their warnings instead of printing them, for the dashboard.
 
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 
 use super::create::with_tag;
 use super::scale::scaled;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::{CanaryComparison, Revision, SpecChange};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::object::rollout::note::shown_author;
 use shoal_render::human::{ellipsis, given_name, since};
 use shoal_render::listing::{Listing, row};

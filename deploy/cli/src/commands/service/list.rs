@@ -3,8 +3,8 @@
 use clap::Args;
 use serde_json::json;
 use shoal_api_types::{PortConfig, Service, ServiceSpec, ServiceStatus};
-use shoal_client::Filters;
-use shoal_client::context::Context;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
 use shoal_proto::extension::ports::{PUBLISH_ON, PublishOn};
 use shoal_render::human::short_id;
 use shoal_render::listing::{Listing, Row, row, with_labels};

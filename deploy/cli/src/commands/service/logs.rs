@@ -9,9 +9,9 @@ use std::io::Write as _;
 use anyhow::bail;
 use clap::Args;
 use percent_encoding::percent_decode_str;
-use shoal_client::context::Context;
-use shoal_client::stream::{Channel, Demultiplexer, Source};
-use shoal_client::{escape, unless_missing};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::stream::{Channel, Demultiplexer, Source};
+use shoal_cli_client::{escape, unless_missing};
 use shoal_render::human::listed_id;
 
 use crate::commands::attach::copy_output;

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::output;
 use tokio::net::{TcpListener, TcpStream};
 

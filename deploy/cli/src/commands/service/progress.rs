@@ -11,8 +11,8 @@ mod judge;
 use std::time::Duration;
 
 use shoal_api_types::{Service, Task};
-use shoal_client::context::Context;
-use shoal_client::{Filters, status_of};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Filters, status_of};
 use shoal_render::exit::fail;
 use shoal_render::output;
 use shoal_render::screen::Screen;

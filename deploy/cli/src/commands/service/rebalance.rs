@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::RebalanceStatus;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::exit::fail;
 use shoal_render::output;
 

@@ -6,8 +6,8 @@ use shoal_api_types::{
     ConfigReference, FileTarget, NetworkAttachmentConfig, NetworkSummary, Payload, SecretReference,
     ServiceSpec,
 };
-use shoal_client::Filters;
-use shoal_client::context::Context;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
 
 use crate::parse::csv;
 
@@ -192,7 +192,7 @@ pub(super) async fn networks(
 
 /// Looks up a network of the cluster. `host` and `bridge` have other ids there than on the node.
 async fn cluster_network(context: &Context, name: &str) -> anyhow::Result<NetworkSummary> {
-    let path = format!("/networks/{}", shoal_client::escape(name));
+    let path = format!("/networks/{}", shoal_cli_client::escape(name));
     context
         .client
         .get(path)

@@ -1,7 +1,7 @@
 //! The `service rollback` command.
 
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::output;
 
 use super::steer::path;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::JobStatus;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::output;
 
 use super::progress::job;

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 use shoal_api_types::ServiceSpec;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::output;
 
 use super::update::send;

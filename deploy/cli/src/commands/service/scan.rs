@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_api_types::{ClusterScan, ScanReport, ScannedImage};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::{printable, short_id};
 use shoal_render::output;
 use shoal_render::table::align;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::{ClusterStats, RequestRates, ServiceRequests, TaskStats};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::listed_id;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::order::natural;

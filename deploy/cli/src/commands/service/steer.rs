@@ -1,8 +1,8 @@
 //! The commands `service pause`, `service resume` and `service promote`.
 
 use clap::Args;
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_render::output;
 
 /// Returns the path of a verb that Docker's services lack.

@@ -9,9 +9,9 @@ use shoal_api_types::{
     Accepted, ContainerSpec, Document, FileTarget, GenericResource, Labels, Mount, PortConfig,
     Preference, Service, ServiceSpec, TaskSpec, Ulimit,
 };
-use shoal_client::context::Context;
-use shoal_client::credentials::AUTH_HEADER;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::AUTH_HEADER;
+use shoal_cli_client::escape;
 use shoal_render::output;
 
 use super::create::{Resolved, with_tag};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::{DiagnosedTask, Diagnosis, Evidence, ExcludedNode, Finding};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::human::{capitalized, printable, some_of};
 use shoal_render::output;
 

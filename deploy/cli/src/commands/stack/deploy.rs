@@ -9,8 +9,8 @@ use serde_json::json;
 use shoal_api_types::{
     NetworkSummary, ResolveImage, ServiceSpec, StackRequest, StackService, StackState,
 };
-use shoal_client::context::Context;
-use shoal_client::credentials::Registry;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::credentials::Registry;
 use shoal_compose::{Project, stack};
 use shoal_render::output;
 

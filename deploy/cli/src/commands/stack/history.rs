@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::StackRevision;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::object::rollout::note::shown_author;
 use shoal_render::human::{ellipsis, since};
 use shoal_render::listing::{Listing, Row, row};

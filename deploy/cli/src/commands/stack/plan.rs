@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use shoal_api_types::{StackAction, StackChange, StackPlan};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::output;
 

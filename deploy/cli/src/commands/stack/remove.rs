@@ -3,8 +3,8 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_api_types::{StackAccepted, StackState};
-use shoal_client::context::Context;
-use shoal_client::is_not_found;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::is_not_found;
 use shoal_render::exit::Failures;
 use shoal_render::output;
 

@@ -10,9 +10,9 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_api_types::{StackImageSent, StackImages, StackRequest, WhoAmI};
-use shoal_client::context::Context;
-use shoal_client::image_name::split_name;
-use shoal_client::is_not_found;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::image_name::split_name;
+use shoal_cli_client::is_not_found;
 use shoal_compose::Project;
 use shoal_proto::object::UserRole;
 use shoal_proto::syntax::platform::go_architecture;
@@ -39,7 +39,7 @@ pub(super) struct BuilderFlag {
 
 /// The images are built and read on one machine, so its context takes no other manager.
 fn builder_at(daemon: &str, cluster: &Context) -> anyhow::Result<Context> {
-    HostFlags::naming(daemon).context(&cluster.folder, shoal_client::Scope::FirstManager)
+    HostFlags::naming(daemon).context(&cluster.folder, shoal_cli_client::Scope::FirstManager)
 }
 
 impl BuilderFlag {
@@ -95,7 +95,7 @@ async fn is_deployer(cluster: &Context) -> anyhow::Result<bool> {
 fn local_daemon(cluster: &Context) -> anyhow::Result<Context> {
     let addresses = [
         HostFlags::default().default_host(),
-        shoal_client::endpoint::default_host(),
+        shoal_cli_client::endpoint::default_host(),
         DOCKER_SOCKET.to_owned(),
     ];
     for address in addresses {

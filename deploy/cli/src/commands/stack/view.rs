@@ -3,8 +3,8 @@
 use anyhow::ensure;
 use clap::Args;
 use shoal_api_types::{Service, Stack};
-use shoal_client::Filters;
-use shoal_client::context::Context;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
 use shoal_compose::stack::service_name;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::order::natural;

@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use shoal_api_types::{CheckedBackup, NeededImage};
-use shoal_client::Request;
-use shoal_client::context::Context;
+use shoal_cli_client::Request;
+use shoal_cli_client::context::Context;
 use shoal_render::output;
 
 use super::site::{self, SiteFlags};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use shoal_api_types::{CaConfig, ExternalCa, RootRotation, RotationStep};
-use shoal_client::context::Context;
-use shoal_client::status_of;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::status_of;
 use shoal_render::output;
 
 use crate::parse::{csv, duration};

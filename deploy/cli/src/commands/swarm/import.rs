@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use shoal_client::Client;
-use shoal_client::context::Context;
+use shoal_cli_client::Client;
+use shoal_cli_client::context::Context;
 use shoal_fleet::import::Import;
 
 use crate::commands::container::copy::pack::pack_contents;

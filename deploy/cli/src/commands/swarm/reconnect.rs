@@ -1,7 +1,7 @@
 //! The `swarm reconnect` command.
 
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_fleet::daemon::reconnect;
 use shoal_render::output;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use clap::Args;
 use shoal_api_types::BackupAccess;
-use shoal_client::context::Context;
-use shoal_client::{Request, escape, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Request, escape, is_not_found};
 use shoal_proto::time::Timestamp;
 use shoal_render::output;
 

@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::json;
 use shoal_api_types::{LimitedToken, TokenSpec};
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_render::listing::{Listing, Row, row, with_labels};
 use shoal_render::{human, output};
 

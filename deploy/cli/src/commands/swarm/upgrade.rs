@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_fleet::release::{Own, Release};
 use shoal_fleet::upgrade::{self, Goal, Times};
 use shoal_render::order::natural;

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::Value;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human::decimal_size;
 use shoal_render::listing::{Listing, Row, row};
 use shoal_render::output;

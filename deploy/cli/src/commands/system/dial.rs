@@ -5,7 +5,7 @@ use std::io::Write as _;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_render::terminal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;

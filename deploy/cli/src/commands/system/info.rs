@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use shoal_client::context::Context;
-use shoal_client::look::{Look as _, set};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::{Look as _, set};
 use shoal_proto::extension::HOLD_LEVEL;
 use shoal_render::exit::fail;
 use shoal_render::human::{binary_size, printable, printable_json};

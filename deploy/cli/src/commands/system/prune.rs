@@ -2,9 +2,9 @@
 
 use anyhow::bail;
 use clap::Args;
-use shoal_client::Filters;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_render::prompt::confirm_text;
 use shoal_render::{human, output};
 

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
-use shoal_client::look::Look as _;
+use shoal_cli_client::look::Look as _;
 use shoal_render::human;
 use shoal_render::listing::{Listing, Row, row};
 

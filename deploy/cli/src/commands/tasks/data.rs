@@ -1,8 +1,8 @@
 //! Tells the user when a command separates tasks from the data in their volumes.
 
 use shoal_api_types::{DrainedVolume, Node, Service, Task};
-use shoal_client::context::Context;
-use shoal_client::{Filters, unless_missing};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Filters, unless_missing};
 use shoal_render::output;
 
 use crate::commands::volume::cluster::{self, sized};

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::json;
 use shoal_api_types::{CreatedUser, UserRequest};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::object::UserRole;
 use shoal_render::{human, output, terminal};
 

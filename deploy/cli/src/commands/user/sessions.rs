@@ -2,8 +2,8 @@
 
 use clap::Args;
 use shoal_api_types::{DashboardLink, DashboardSession};
-use shoal_client::context::Context;
-use shoal_client::escape;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::escape;
 use shoal_render::listing::{Listing, row};
 use shoal_render::{human, output};
 

@@ -1,8 +1,8 @@
 //! Fetches and describes the volumes that the cluster knows.
 
 use shoal_api_types::ClusterVolume;
-use shoal_client::context::Context;
-use shoal_client::{Filters, Request, escape, is_not_found};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::{Filters, Request, escape, is_not_found};
 use shoal_render::human;
 use shoal_render::screen::Line;
 

@@ -3,8 +3,8 @@
 use clap::Args;
 use serde_json::json;
 use shoal_api_types::{ClusterVolume, Volume, VolumeList};
-use shoal_client::Filters;
-use shoal_client::context::Context;
+use shoal_cli_client::Filters;
+use shoal_cli_client::context::Context;
 use shoal_render::listing::{Listing, Row, row, with_labels};
 use shoal_render::order::natural;
 

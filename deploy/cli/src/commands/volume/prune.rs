@@ -1,7 +1,7 @@
 //! The `volume prune` command.
 
 use clap::Args;
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 
 use crate::commands::container::lifecycle::PruneAllArgs;
 

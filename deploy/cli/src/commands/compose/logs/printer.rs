@@ -6,7 +6,7 @@ use std::io::Write as _;
 use anyhow::bail;
 use clap::Args;
 use jiff::Timestamp;
-use shoal_client::stream::{Channel, Demultiplexer, Source};
+use shoal_cli_client::stream::{Channel, Demultiplexer, Source};
 use shoal_render::human::printable;
 use shoal_render::{output, terminal};
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use shoal_client::context::Context;
-use shoal_client::look::Look as _;
+use shoal_cli_client::context::Context;
+use shoal_cli_client::look::Look as _;
 use shoal_compose::machine::Container;
 use shoal_compose::model::{Hook, Watch};
 

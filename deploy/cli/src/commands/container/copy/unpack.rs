@@ -16,7 +16,7 @@ use bytes::{Buf as _, Bytes};
 use hyper::body::Incoming;
 use rustix::fs::FileType;
 use shoal_build_client::special_file;
-use shoal_client::stream::Source;
+use shoal_cli_client::stream::Source;
 use tokio::sync::mpsc;
 
 use super::plan::Plan;

@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
 use shoal_api_types::Service;
-use shoal_client::context::Context;
-use shoal_client::stream::{Channel, Demultiplexer, Source};
+use shoal_cli_client::context::Context;
+use shoal_cli_client::stream::{Channel, Demultiplexer, Source};
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_proto::time::Timestamp;
 

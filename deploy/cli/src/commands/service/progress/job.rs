@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{JobStatus, Task};
-use shoal_client::context::Context;
+use shoal_cli_client::context::Context;
 use shoal_proto::object::job::RunState;
 use shoal_render::exit::fail;
 use shoal_render::output;
