@@ -1,4 +1,4 @@
-//! Routes of stacks. Docker has none; `deploy/api/types/src/stack.rs` lists them.
+//! Routes of stacks. Docker has none; `deploy/api-types/src/stack.rs` lists them.
 
 pub(crate) mod images;
 mod plan;

@@ -1,4 +1,4 @@
-// The members of the API's answers that the pages read. deploy/api/types describes them.
+// The members of the API's answers that the pages read. deploy/api-types describes them.
 
 export interface Summary {
   Nodes: Node[];
