@@ -185,7 +185,7 @@ impl Keyring {
         self.keys.read().last().map_or(0, |key| key.id)
     }
 
-    /// Encrypts one chunk of a stream with the given nonce; see `raft::snapshot_file`.
+    /// Encrypts one chunk of a stream with the given nonce; see `raft/storage/snapshot_file.rs`.
     pub(crate) fn seal_chunk(
         &self,
         id: u32,

@@ -2,11 +2,10 @@
 //! on.
 //!
 //! The main type is [`ImageStore`] in `store.rs`; begin reading there. Its operations are in
-//! separate files: `store/import.rs`, `store/load.rs` and `store/save.rs` read and write archives, `store/commit.rs`
-//! turns a container into an image, `store/remove.rs` and `store/remove/prune.rs` delete images, `store/verify.rs`
-//! repairs them, and `store/verify/scrub.rs` looks for damage in the background. `store/show.rs` and
-//! `store/show/describe.rs` answer questions about images, and `store/variant.rs` selects an image by its platform.
-//! Builds change files in a [`Workspace`]. [`store::sent`] takes the images that deployers send for their stacks.
+//! `store/`: `import.rs`, `load.rs` and `save.rs` read and write archives, `commit.rs` turns a container
+//! into an image, `remove.rs` deletes images, and `verify.rs` repairs them. `show.rs` answers questions
+//! about images, and `variant.rs` selects an image by its platform. Builds change files in a [`Workspace`].
+//! [`store::sent`] takes the images that deployers send for their stacks.
 //! Below the store are four parts:
 //!
 //! - `catalog.rs` lists the images and their names.

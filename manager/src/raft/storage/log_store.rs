@@ -1,4 +1,4 @@
-//! The log, the vote and the commit position in memory, and the thread that writes them to `raft::log_files`.
+//! The log, the vote and the commit position in memory, and the thread that writes them to `log_files.rs`.
 //!
 //! ## Design notes
 //! Votes, appends, truncations and purges go through one queue to one thread, which guarantees the
