@@ -1,41 +1,79 @@
-//! The top-level modules of some crates do not import each other in a circle.
+//! The top-level modules of some crates lie in layers, or at least do not import each other in a circle.
 //!
 //! The test reads the sources, because neither the compiler nor clippy reports such cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Top-level modules, each with the modules that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// From the lowest to the highest.
-const LAYERS_OF_THE_CORE: [&str; 12] = [
-    "store",
-    "cluster",
-    "network",
-    "volumes",
-    "slot",
-    "scheduler",
-    "services",
-    "data",
-    "report",
-    "dispatch",
-    "reconcile",
-    "control",
+/// The most modules that may lie side by side at the top of a crate in [`LAYERS`].
+const MOST_MODULES: usize = 15;
+
+/// The head file of each layered crate or module, and its modules from the lowest to the highest.
+///
+/// A module in brackets holds the state of the layers above it, so it may name their types.
+const LAYERS: [(&str, &str); 7] = [
+    (
+        "proto/src/lib.rs",
+        "error flaw time level codec id syntax network spec volume object extension assignment control",
+    ),
+    (
+        "manager/core/src/lib.rs",
+        "store cluster network volumes slot scheduler services data report dispatch reconcile control",
+    ),
+    (
+        "manager/src/lib.rs",
+        "[inner] work_thread seal raft images ca membership control dispatcher backup duty leader handle manager",
+    ),
+    (
+        "agent/src/lib.rs",
+        "options session_info reporter assignments volumes executor alone task worker session agent calls",
+    ),
+    (
+        "engine/src/container.rs",
+        "[instance] lifecycle record api cgroup mounts network validate logs streams config launch archive show \
+         operations",
+    ),
+    (
+        "engine/network/src/lib.rs",
+        "[state] types addresses rules error dns host local companion overlay mesh firewalls sandbox cluster \
+         controller",
+    ),
+    (
+        "engine/image/src/lib.rs",
+        "digest reference oci types folders tar layer failure content snapshot catalog store cluster",
+    ),
 ];
 
 #[test]
-fn each_layer_of_the_manager_core_imports_only_lower_ones() {
-    let graph = read_graph(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../manager/core/src"));
-    assert!(graph["reconcile"].contains("scheduler"), "{graph:#?}");
-    assert_eq!(graph.len(), LAYERS_OF_THE_CORE.len(), "{:?}", graph.keys());
+fn each_layer_imports_only_lower_ones() {
+    let mut faults = Vec::new();
+    for (head, layers) in LAYERS {
+        let graph = read_graph(head, &[]);
+        assert!(graph.values().any(|used| used.len() > 2), "{graph:#?}");
 
-    for (height, layer) in LAYERS_OF_THE_CORE.into_iter().enumerate() {
-        for used in &graph[layer] {
-            let lower = &LAYERS_OF_THE_CORE[..height];
-            assert!(lower.contains(&used.as_str()), "{layer} imports {used}");
+        let layers = Vec::from_iter(layers.split(' '));
+        for (height, layer) in layers.iter().enumerate() {
+            let used = graph.get(*layer).into_iter().flatten();
+            for higher in used.filter(|used| layers[height..].contains(&used.as_str())) {
+                faults.push(format!("{head}: {layer} imports {higher}"));
+            }
         }
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn layered_crates_have_few_modules_and_each_is_a_layer() {
+    for (head, layers) in LAYERS {
+        let modules = BTreeSet::from_iter(declared_modules(&read(&workspace().join(head))));
+        let layers = layers.split(' ').map(|name| name.replace(['[', ']'], ""));
+
+        assert_eq!(modules, layers.collect(), "{head}");
+        assert!(modules.len() <= MOST_MODULES, "{head}: {modules:?}");
     }
 }
 
@@ -58,7 +96,7 @@ fn modules_of_the_operations_form_no_cycle() {
 /// Every handler imports the context, so an import of a handler would close a circle.
 #[test]
 fn the_context_of_the_api_leads_to_no_cycle() {
-    let graph = read_graph(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/api/src"));
+    let graph = read_graph("deploy/api/src/lib.rs", &[]);
     assert!(graph["routes"].contains("context"));
 
     let cycle = visit(&graph, "context", &mut Vec::new(), &mut BTreeSet::new());
@@ -81,9 +119,7 @@ fn modules_of_the_client_and_the_command_line_form_no_cycle() {
 /// Checks the crate in `src`. The module `hub` has imports, which shows that the sources were
 /// understood. Imports of the `exempt` names from the crate's root do not count.
 fn assert_no_cycle(src: &str, hub: &str, exempt: &[&str]) {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut graph = read_graph(&workspace.join(src));
-    graph.retain(|name, _| !exempt.contains(&name.as_str()));
+    let graph = read_graph(&format!("{src}/lib.rs"), exempt);
     assert!(
         graph.get(hub).is_some_and(|used| used.len() > 1),
         "no imports found in the sources: {graph:#?}"
@@ -107,13 +143,16 @@ fn imports_are_found_in_every_form() {
         #[cfg(test)]
         mod tests { use crate::testing; }
     ";
-    assert_eq!(imports(source, 1), ["a", "b", "c", "d", "e"]);
+    assert_eq!(imports(source, "crate::", 1), ["a", "b", "c", "d", "e"]);
 
-    assert_eq!(imports("use super::a::X;", 1), ["a"]);
+    assert_eq!(imports("use super::a::X;", "crate::", 1), ["a"]);
     assert_eq!(
-        imports("use super::sibling; use super::super::a;", 2),
+        imports("use super::sibling; use super::super::a;", "crate::", 2),
         ["a"]
     );
+
+    let source = "use crate::outer::a; use crate::b; use super::c;";
+    assert_eq!(imports(source, "crate::outer::", 1), ["a", "c"]);
 }
 
 #[test]
@@ -129,37 +168,59 @@ fn a_cycle_is_found_and_named() {
     assert_eq!(find_cycle(&graph), None);
 }
 
-/// Reads the imports of all modules that `lib.rs` declares, except those that exist only in tests.
-fn read_graph(src: &Path) -> Graph {
-    let root = fs::read_to_string(src.join("lib.rs")).expect("lib.rs is readable");
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(file: &Path) -> String {
+    fs::read_to_string(file)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()))
+}
+
+/// Reads the imports of all modules that the file `head` declares, except those that exist only in tests.
+fn read_graph(head: &str, exempt: &[&str]) -> Graph {
+    let source = read(&workspace().join(head));
+    let (src, file) = head.split_once("/src/").expect("a file of a crate");
+    let (folder, top) = match file.trim_end_matches(".rs") {
+        "lib" => ("", "crate::".to_owned()),
+        name => (name, format!("crate::{name}::")),
+    };
+    let folder = workspace().join(src).join("src").join(folder);
+
+    // A name that the head exports again stands for the module that defines it.
+    let modules = declared_modules(&source);
+    let mut homes = BTreeMap::new();
+    for module in &modules {
+        for export in source.split(&format!("use {module}::")).skip(1) {
+            let export = export.split(';').next().unwrap_or_default();
+            let names = export.split(['{', ',', '}']);
+            let names = names.filter_map(|path| path.trim().rsplit([':', ' ']).next());
+            homes.extend(names.map(|name| (name, module)));
+        }
+    }
+    homes.extend(modules.iter().map(|module| (module.as_str(), module)));
 
     let mut graph = Graph::new();
-    for module in declared_modules(&root) {
-        let mut used = BTreeSet::new();
-        collect(&src.join(&module), 1, &mut used);
-        used.remove(&module);
+    for module in &modules {
+        let mut names = BTreeSet::new();
+        collect(&folder.join(module), &top, 1, &mut names);
+        names.retain(|name| !exempt.contains(&name.as_str()));
 
-        // A name that the root exports again leads to the module that defines it.
-        let exports = root.replace(&format!("use {module}::"), "use crate::");
-        for name in imports(&exports, 1) {
-            used.remove(&name);
-            graph.insert(name, [module.clone()].into());
-        }
-        graph.insert(module, used);
+        let used = names.iter().filter_map(|name| homes.get(name.as_str()));
+        let used = used.filter(|used| **used != module);
+        graph.insert(module.clone(), used.map(|used| used.to_string()).collect());
     }
     graph
 }
 
 /// Adds the imports of the module at `path` (without `.rs`) and of its child modules to `used`.
 /// `depth` is 1 for a top-level module.
-fn collect(path: &Path, depth: usize, used: &mut BTreeSet<String>) {
-    let file = path.with_extension("rs");
-    let source = fs::read_to_string(&file)
-        .unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()));
-    used.extend(imports(&source, depth));
+fn collect(path: &Path, top: &str, depth: usize, used: &mut BTreeSet<String>) {
+    let source = read(&path.with_extension("rs"));
+    used.extend(imports(&source, top, depth));
 
     for child in declared_modules(&source) {
-        collect(&path.join(child), depth + 1, used);
+        collect(&path.join(child), top, depth + 1, used);
     }
 }
 
@@ -171,6 +232,7 @@ fn declared_modules(source: &str) -> Vec<String> {
         let name = line
             .trim_start_matches("pub ")
             .trim_start_matches("pub(crate) ")
+            .trim_start_matches("pub(super) ")
             .strip_prefix("mod ")
             .and_then(|rest| rest.strip_suffix(';'));
         if let Some(name) = name
@@ -184,17 +246,17 @@ fn declared_modules(source: &str) -> Vec<String> {
 }
 
 /// Returns the top-level modules that `source` names, in order of their names. A module at `depth`
-/// reaches the crate's root with `crate::` and with `depth` times `super::`.
-fn imports(source: &str, depth: usize) -> Vec<String> {
+/// reaches them with the path `top`, and with `depth` times `super::`.
+fn imports(source: &str, top: &str, depth: usize) -> Vec<String> {
     let without_tests = source.split("mod tests {").next().unwrap_or_default();
     let without_comments: String = without_tests
         .lines()
         .map(|line| line.split("//").next().unwrap_or_default())
         .collect();
-    let code = without_comments.replace(&"super::".repeat(depth), "crate::");
+    let code = without_comments.replace(&"super::".repeat(depth), top);
 
     let mut names = BTreeSet::new();
-    for path in code.split("crate::").skip(1) {
+    for path in code.split(top).skip(1) {
         match path.strip_prefix('{') {
             Some(group) => names.extend(group_members(group)),
             None => names.extend(first_word(path)),
