@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_kit::ca_client::CaError;
-use shoal_proto::object::alone::Restraint;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -12,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 use crate::alone::boot::{self, Boot};
 use crate::alone::local::Local;
 use crate::alone::recorder;
-use crate::alone::report::{AloneReport, BRIEF_GAP, LoneTask};
 use crate::executor::Executor;
 use crate::options::AgentOptions;
 use crate::session::retry::Retry;
@@ -287,40 +285,6 @@ fn choose(known: &[String], failed: &mut Vec<String>, random: u64) -> String {
         Some(index) => others[usize::try_from(index).unwrap_or_default()].clone(),
         None if failed.is_empty() => String::new(),
         None => failed.remove(0),
-    }
-}
-
-impl AgentHandle {
-    /// Returns `None` while the node has a session, or has only just lost it.
-    pub fn alone(&self) -> Option<AloneReport> {
-        let has_no_session = {
-            let session = self.session();
-            let info = session.borrow();
-            !info.connected && !info.is_removed
-        };
-        if !has_no_session || self.local.roster.lock().since.1.elapsed() < BRIEF_GAP {
-            return None;
-        }
-
-        let assigned = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
-        let roster = self.local.roster.lock();
-        let wanted = assigned.iter().filter(|task| task.is_alive());
-        let mut tasks = roster.others.clone();
-        tasks.extend(wanted.filter_map(|task| {
-            let standing = roster.tasks.get(&task.id)?;
-            let is_done = task.restraint == Some(Restraint::Job) && standing.has_ended();
-            (!is_done).then(|| LoneTask {
-                name: task.name(),
-                state: standing.state.clone(),
-                restarts: standing.restarts,
-            })
-        }));
-        tasks.sort_by(|one, other| one.name.cmp(&other.name));
-        Some(AloneReport {
-            since: roster.since.0,
-            basis: roster.basis.clone(),
-            tasks,
-        })
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) mod boot;
 mod folder;
 pub(crate) mod local;
 pub(crate) mod recorder;
-pub(crate) mod report;
+mod report;
 pub(crate) mod roster;
 
 pub use report::{AloneReport, Basis, LoneState, LoneTask};

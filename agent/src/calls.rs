@@ -1,5 +1,6 @@
 //! The calls that the rest of the node makes through the handle of the agent.
 
+mod alone;
 mod attachments;
 pub(crate) mod images;
 pub(crate) mod leaving;

@@ -1,11 +1,6 @@
 //! The state of a node that works without a manager, for `info`, `problems` and `doctor`.
 
-use std::time::Duration;
-
 use shoal_proto::time::Timestamp;
-
-/// An election, or the restart of a manager, takes less.
-pub(crate) const BRIEF_GAP: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AloneReport {

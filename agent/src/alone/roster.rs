@@ -32,7 +32,7 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         matches!(self.state, LoneState::Down(_))
     }
 }

@@ -10,11 +10,11 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::image::{ImageAssignments, ImageNames, ImageNeed, ImageReport};
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
-    AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest, FindImageResponse,
-    RegistryLoginRequest, WatchImagesRequest,
+    AllowsImageRequest, ControlMessage, FindImageRequest, FindImageResponse, RegistryLoginRequest,
+    WatchImagesRequest,
 };
 use tokio::sync::watch;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::agent::AgentHandle;
 

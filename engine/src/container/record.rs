@@ -329,6 +329,36 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> io::Resu
     std::fs::rename(&temporary, path)
 }
 
+/// Maximum number of attempts to remove a folder in which another process still creates files.
+const REMOVE_TRIES: u32 = 200;
+
+/// Removes a folder that belongs to the engine. Does nothing if the folder does not exist, and logs
+/// a failure. Tries again if a file appears during the removal, because a shim writes its last
+/// files shortly before it exits. Blocks.
+pub(crate) fn remove_folder(folder: &Path) {
+    for attempt in 1..=REMOVE_TRIES {
+        let Err(error) = shoal_engine_sys::fs::remove_tree(folder) else {
+            return;
+        };
+        match error.kind() {
+            std::io::ErrorKind::NotFound if !folder.exists() => return,
+            std::io::ErrorKind::NotFound | std::io::ErrorKind::DirectoryNotEmpty
+                if attempt < REMOVE_TRIES =>
+            {
+                let pause = rustix::event::Timespec {
+                    tv_sec: 0,
+                    tv_nsec: 5_000_000,
+                };
+                let _waited = rustix::event::poll(&mut [], Some(&pause));
+            }
+            _ => {
+                tracing::warn!(folder = %folder.display(), %error, "cannot remove the folder");
+                return;
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -399,36 +429,6 @@ pub(crate) mod tests {
             save("latest");
             open().set_len(0).unwrap();
             assert_eq!(Record::load(dir.path()).unwrap().unwrap().name, "settled");
-        }
-    }
-}
-
-/// Maximum number of attempts to remove a folder in which another process still creates files.
-const REMOVE_TRIES: u32 = 200;
-
-/// Removes a folder that belongs to the engine. Does nothing if the folder does not exist, and logs
-/// a failure. Tries again if a file appears during the removal, because a shim writes its last
-/// files shortly before it exits. Blocks.
-pub(crate) fn remove_folder(folder: &Path) {
-    for attempt in 1..=REMOVE_TRIES {
-        let Err(error) = shoal_engine_sys::fs::remove_tree(folder) else {
-            return;
-        };
-        match error.kind() {
-            std::io::ErrorKind::NotFound if !folder.exists() => return,
-            std::io::ErrorKind::NotFound | std::io::ErrorKind::DirectoryNotEmpty
-                if attempt < REMOVE_TRIES =>
-            {
-                let pause = rustix::event::Timespec {
-                    tv_sec: 0,
-                    tv_nsec: 5_000_000,
-                };
-                let _waited = rustix::event::poll(&mut [], Some(&pause));
-            }
-            _ => {
-                tracing::warn!(folder = %folder.display(), %error, "cannot remove the folder");
-                return;
-            }
         }
     }
 }

@@ -15,7 +15,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::control::Report;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeState};
+use shoal_proto::object::Node;
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::time::Timestamp;
 use tokio::time::Instant;

@@ -168,7 +168,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         let judging = inner.dispatcher.standing().judging();
         let has_news = states.borrow_and_update().has_changed() || !is_regular;
         let now = Instant::now();
-        let (limits, mut found) = {
+        let mut found = {
             // A store from before the lock could lack the report of a session that is confirmed by now.
             let mut sessions = inner.dispatcher.sessions();
             let store = inner.store();
@@ -183,7 +183,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                     now,
                 )
             });
-            (limits, found.unwrap_or_default())
+            found.unwrap_or_default()
         };
         let is_calm = found.is_calm() && judging.is_some();
         reported.expire(now);
@@ -191,7 +191,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             .verdicts
             .retain(|(node, verdict)| !reported.has(*node, *verdict));
         confirm(&inner, &mut doubt, &mut found).await;
-        act(&inner, found, &limits, &mut reported, now).await;
+        act(&inner, found, &mut reported, now).await;
 
         // Each wake-up costs an idle manager processor time. Only the contact needs a regular check.
         let regular = inner.raft.pace.next(period.min(CALM));
@@ -225,13 +225,7 @@ async fn confirm(inner: &Inner, doubt: &mut Doubt, found: &mut Differences) {
     }
 }
 
-async fn act(
-    inner: &Inner,
-    found: Differences,
-    limits: &Limits,
-    reported: &mut Reported,
-    now: Instant,
-) {
+async fn act(inner: &Inner, found: Differences, reported: &mut Reported, now: Instant) {
     let level = inner.store().level();
     let mut reports = Vec::new();
     for (node, verdict) in found.verdicts {

@@ -19,7 +19,6 @@ use shoal_proto::object::Service;
 use shoal_proto::object::image::{ImageDescriptor, ImagePlatform};
 use shoal_proto::spec::DigestSource;
 use shoal_proto::wire::{TagOrigin, TagRequest, TaggedImage};
-use tonic::Code;
 
 use crate::inner::{Inner, ManagerHandle};
 use crate::raft::peers::{Lane, PeerClient};

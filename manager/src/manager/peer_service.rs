@@ -24,8 +24,8 @@ use shoal_proto::wire::{
     ImageHoldersRequest, ImageHoldersResponse, IssueCertificateResponse, JoinRaftRequest,
     JoinRaftResponse, LeaveRaftRequest, LeaveRaftResponse, LevelRequest, LevelResponse, Member,
     MembersRequest, MembersResponse, PeerFindImageRequest, PeerIssueRequest, Pulse, PulsesRequest,
-    RaftGroup, RaftMessage, ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
-    RetireTagRequest, RetireTagResponse, TagRequest, TaggedImage,
+    RaftGroup, RaftMessage, ReadIndexRequest, ReadIndexResponse, RelayLogsRequest, TagRequest,
+    TaggedImage,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -174,7 +174,7 @@ impl Inner {
         };
         let answer = tokio::time::timeout(DISPUTE, asking).await.ok().flatten();
         answer.unwrap_or_else(|| {
-            store
+            self.store()
                 .node(node)
                 .is_some_and(|own| own.status.twin.is_some())
         })

@@ -18,7 +18,7 @@ use shoal_manager::ca::{CaConfig, Founding, Signer};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_manager_core::store::Store;
 use shoal_proto::assignment::parts::Parts;
-use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;

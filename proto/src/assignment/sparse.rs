@@ -62,7 +62,7 @@ macro_rules! sparse_fields {
                 static DEFAULT: LazyLock<$name> = LazyLock::new($name::default);
 
                 let $name { $($field),* } = self;
-                $(let $field = $differs($field, &DEFAULT.$field).then_some($field);)*
+                $(let $field = $crate::assignment::sparse::differs($field, &DEFAULT.$field).then_some($field);)*
                 let mut map = serializer.serialize_map(Some(0 $(+ usize::from($field.is_some()))*))?;
                 $(if let Some(value) = $field {
                     $(let value = &$wrapper(value);)?

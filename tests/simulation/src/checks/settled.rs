@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use shoal_agent::assignments::{Assignments, NetworkView};
 use shoal_manager_core::dispatch::Hub;
 use shoal_manager_core::store::Store;
-use shoal_proto::assignment::{AssignmentSet, EndpointOwner};
-use shoal_proto::codec;
+use shoal_proto::assignment::EndpointOwner;
+use shoal_proto::assignment::compact::Reader;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::{Service, Task, TaskState, UpdateState};
 use shoal_proto::spec::ServiceMode;
@@ -188,9 +188,11 @@ fn check_node(store: &Store, hub: &mut Hub, expected: &Expected) -> Result<(), S
 
 /// Returns the state of the networks that the store describes for a node.
 fn networks(hub: &mut Hub, node: NodeId) -> Result<NetworkView, String> {
-    let message = hub.attach(node).encode();
+    let message = hub.attach(node).compact();
     hub.detach(node);
-    let set: AssignmentSet = codec::decode(&message).map_err(|error| error.to_string())?;
+    let set = Reader::default()
+        .read(&message)
+        .map_err(|error| error.to_string())?;
     let mut assignments = Assignments::default();
     assignments.apply(set).map_err(|error| error.to_string())?;
     Ok(assignments.network_view())

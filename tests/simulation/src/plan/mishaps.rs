@@ -13,7 +13,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
 use shoal_proto::object::backup::Chore;
-use shoal_proto::object::backup::check::{Checks, Extent, PARTS};
+use shoal_proto::object::backup::check::{Extent, PARTS};
 use shoal_proto::spec::BackupSpec;
 use shoal_proto::volume::CopyState;
 use tokio::time::sleep;
