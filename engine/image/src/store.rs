@@ -305,7 +305,7 @@ impl ImageStore {
     }
 
     /// Returns the time since a tag got its image on this node. Returns `None` if the tag was copied from
-    /// another node, is retired, or an older release has stored it.
+    /// another node, or an older release has stored it.
     pub fn age_of_tag(&self, tag: &Reference) -> Option<Duration> {
         Some(self.inner.options.clock.now().since(self.time_of_tag(tag)?))
     }

@@ -20,9 +20,8 @@ pub(crate) struct Exceptions {
 impl Exceptions {
     pub(super) fn read(file: &Path, now: Timestamp) -> anyhow::Result<Self> {
         let failed = || format!("cannot read the exceptions in {}", file.display());
-        let bytes = std::fs::read(file).with_context(failed)?;
-        let list =
-            parse(&shoal_proto::syntax::text::decode_unchecked(&bytes)).with_context(failed)?;
+        let text = shoal_proto::syntax::text::read(file).with_context(failed)?;
+        let list = parse(&text).with_context(failed)?;
 
         for expired in list.iter().filter(|one| one.expires <= now) {
             let id = printable(&expired.id);
@@ -38,8 +37,7 @@ impl Exceptions {
 }
 
 fn parse(text: &str) -> anyhow::Result<Vec<Exception>> {
-    // UTF-16 without a byte order mark was decoded as UTF-8, which leaves a NUL beside each character of ASCII.
-    let text = text.replace('\0', "").replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
 
     let mut list = Vec::new();
     for (number, line) in (1..).zip(text.split(LINE_ENDS)) {
@@ -87,6 +85,11 @@ mod tests {
 
                 for bytes in [little, big, text.into_bytes()] {
                     std::fs::write(file.path(), &bytes).unwrap();
+                    if mark.is_empty() && bytes.contains(&0) {
+                        assert!(Exceptions::read(file.path(), Timestamp::ZERO).is_err());
+                        continue;
+                    }
+
                     let list = Exceptions::read(file.path(), Timestamp::ZERO).unwrap().list;
                     let ids = Vec::from_iter(list.iter().map(|one| one.id.as_str()));
                     assert_eq!(ids, ["A", "B"], "{bytes:?}");
