@@ -65,7 +65,7 @@ impl Ca for CaService {
             None
         } else if !asked.last_certificate_pem.is_empty() {
             let node = self.0.returning_node(asked)?;
-            // Leaders of older versions do not check the role.
+            // An old state could give the node a role that it has lost.
             let current = self.0.is_current().await;
             current.map_err(|failure| unavailable(&failure))?;
             role_of_returning(&self.0.store(), node)?;

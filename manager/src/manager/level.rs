@@ -13,8 +13,8 @@
 //!
 //! The second step ends the way back, so the leader checks the setting `shoal.hold-level` just before it.
 //!
-//! Below [`OLDEST_LEVEL`], that entry is the only one that a leader writes. Its other
-//! loops, all requests and all sessions wait for it.
+//! Below [`OLDEST_LEVEL`], that entry is the only one that a leader writes. Its other loops, all requests and all
+//! sessions wait for it.
 //!
 //! A manager changes its level only by a restart, and announces itself after each start
 //! ([`crate::membership::announce`]). So the leader does not poll a manager that has answered.
@@ -29,6 +29,7 @@ use shoal_kit::backoff::Backoff;
 use shoal_kit::call_format::caller_level;
 use shoal_kit::reason::describe;
 use shoal_kit::{blocking, folder_format};
+use shoal_manager_core::store::change::{Change, Object};
 use shoal_manager_core::store::newer::requests;
 use shoal_manager_core::store::{Store, migrate};
 use shoal_proto::control::ControlRequest;
@@ -96,6 +97,20 @@ pub(crate) fn refuse_held(store: &Store) -> Result<(), Failure> {
     match store.check_level() {
         Err(held @ TooOld::Held(_)) => Err(held.into()),
         _ => Ok(()),
+    }
+}
+
+/// Lets the level of a restored cluster rise if it is too old. The backup itself remains as the way back.
+pub(super) fn release_old_level(changes: &mut [Change]) {
+    for change in changes {
+        if let Change::Put {
+            object: Object::Cluster(cluster),
+            ..
+        } = change
+            && cluster.level < OLDEST_LEVEL
+        {
+            Arc::make_mut(cluster).spec.labels.remove(HOLD_LEVEL);
+        }
     }
 }
 

@@ -41,7 +41,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
 
-use super::level::refuse_held;
+use super::level::{refuse_held, release_old_level};
 use crate::backup::Backup;
 use crate::inner::{ManagerHandle, ManagerOptions};
 use crate::manager::Manager;
@@ -87,6 +87,7 @@ impl Manager {
         } else {
             read_state(options, &options.raft_dir()).await?
         };
+        refuse_held(&state.store)?;
         let loss = (!is_complete).then(|| recovery::describe_loss(&state.store));
         replace_group(options, state, None, None, false).await?;
         Ok(loss.inspect(|loss| tracing::warn!("{loss}")))
@@ -157,8 +158,6 @@ async fn replace_group(
     present: Option<Store>,
     is_new_site: bool,
 ) -> Result<(), Failure> {
-    refuse_held(&state.store)?;
-
     options.adopt_level(state.store.level()).await?;
     // A new manager is locked before its disk gets any state.
     if !options.raft_dir().exists() && options.unlock_key().is_none() {
@@ -352,6 +351,7 @@ fn write_group(
     }
     if replaces.is_some() {
         roots::adapt_backup(&mut changes, present);
+        release_old_level(&mut changes);
     }
     state.store.apply(version, now, &changes)?;
     roots::check(&options.identity, &state.store)?;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
+use shoal_proto::level::OLDEST_LEVEL;
 
 use crate::raft::state::State;
 
@@ -15,7 +16,10 @@ pub(crate) struct Digests(Mutex<VecDeque<(u64, u64)>>);
 
 impl Digests {
     pub(crate) fn note(&self, state: &State) {
-        if let Some(id) = state.applied {
+        // Stores of an old level may differ until the entry that raises it.
+        if let Some(id) = state.applied
+            && state.store.level() >= OLDEST_LEVEL
+        {
             // Entries of different leaders differ, even if they change nothing.
             self.push(
                 id.index,

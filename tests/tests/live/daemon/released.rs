@@ -347,6 +347,38 @@ fn with_previous_release_a_refused_level_rises_and_the_upgrade_goes_on() -> anyh
 }
 
 #[test]
+fn with_previous_release_a_backup_of_a_held_level_is_restored() -> anyhow::Result<()> {
+    let host = Host::new("held-backup")?;
+    unpack(&host, "67dc580/manager-held")?;
+    let link = host.dockerd()?;
+    let start = |program: &str| {
+        run("ln", &["-srf", program, &link])?.ok()?;
+        host.start("a", &[])
+    };
+    std::fs::write(host.path("passphrase"), "a long passphrase")?;
+    let files = format!(
+        "--passphrase-file {} {}",
+        host.path("passphrase"),
+        host.path("backup")
+    );
+
+    let daemon = start(&released()?)?;
+    shows(&daemon, "config ls", "kept")?;
+    shoal(&daemon, &format!("swarm backup {files}"))?;
+    shoal(&daemon, "swarm leave --force")?;
+    daemon.stop()?;
+
+    let daemon = start(&binary())?;
+    shoal(
+        &daemon,
+        &format!("swarm restore --advertise-addr 10.77.0.1 {files}"),
+    )?;
+    shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
+    shows(&daemon, "config ls", "kept")?;
+    finish(daemon, &host)
+}
+
+#[test]
 fn a_manager_of_the_fifth_release_keeps_its_guards_notes_and_ports() -> anyhow::Result<()> {
     let host = Host::new("fifth")?;
     unpack(&host, "51a22a6/manager")?;
