@@ -3,7 +3,6 @@
 pub(crate) mod half_closed;
 pub(crate) mod neighbours;
 pub(crate) mod settings;
-mod underlay;
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;

@@ -20,6 +20,7 @@ mod members;
 mod mtu;
 pub mod plan;
 pub(crate) mod tunnel;
+mod underlay;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
