@@ -63,7 +63,7 @@ async fn a_running_task_reports_its_port_once() {
         bench.want(TaskState::Running, false);
         bench.reported(ONE, TaskState::Running).await;
         for expected in [Some(true), None] {
-            sleep(Duration::from_mins(10)).await;
+            sleep(Duration::from_mins(20)).await;
             let batch = bench.reporter.next_batch(1);
             assert_eq!(batch.map(|(_, statuses)| statuses[0].1.listens), expected);
         }
