@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::TaskState;
 use shoal_proto::object::rollout::{Move, MoveReason};
+use shoal_proto::object::{Task, TaskState, Usage};
 
 use super::Mover;
 use crate::services::rollout::Turns;
@@ -65,14 +65,18 @@ impl Mover<'_, '_> {
                 .leading()
                 .filter(|task| task.node_id.is_some() && !service.spec.mode.is_job())
             {
-                let origin = Origin::Move {
-                    purpose: Move {
-                        from: old.id,
-                        reason: MoveReason::Drain,
-                        separates: false,
+                let source = Source::like(self.store, &mut Freshness::new(service), old);
+                let origin = match is_newcomer(group, member, old) {
+                    true => Origin::EmptySlot(source),
+                    false => Origin::Move {
+                        purpose: Move {
+                            from: old.id,
+                            reason: MoveReason::Drain,
+                            separates: false,
+                        },
+                        source,
+                        crash_streak: 0,
                     },
-                    source: Source::like(self.store, &mut Freshness::new(service), old),
-                    crash_streak: 0,
                 };
                 fill(self.draft, service, key, &[], TaskState::Ready, origin);
             }
@@ -82,4 +86,15 @@ impl Mover<'_, '_> {
             }
         }
     }
+}
+
+/// Returns whether a replica was only just placed beside the volumes. Nothing ties it to them once its task has stopped,
+/// so it must not count among the moving slots of its service.
+fn is_newcomer(group: &Group<'_>, member: &Member<'_>, task: &Task) -> bool {
+    let spec = &member.service.spec;
+    let mut usages = group
+        .volumes
+        .iter()
+        .filter_map(|volume| volume.usage(&spec.name, task.slot));
+    !spec.is_single() && task.by_move.is_none() && usages.all(|usage| usage == Usage::Arriving)
 }

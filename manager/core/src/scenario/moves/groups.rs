@@ -45,6 +45,27 @@ fn a_volume_that_joins_during_the_copy_moves_along() {
 }
 
 #[test]
+fn a_replica_that_is_added_during_the_last_pass_is_no_further_move() {
+    let mut site = Site::with(|db| db.mode = ServiceMode::Replicated { replicas: 2 });
+    site.move_to(2).unwrap();
+    site.reach(MovePhase::Finishing);
+
+    // Some of the new replicas are placed on the source, and stopped there.
+    site.world.scale(site.db, 5);
+    site.world.settle();
+    let added = |site: &Site| {
+        let tasks = site.world.store.tasks_of_service(site.db);
+        Vec::from_iter(tasks.filter(|task| task.slot > 2).cloned())
+    };
+    assert!(added(&site).iter().any(|task| !task.is_runnable()));
+    assert!(added(&site).iter().all(|task| task.by_move.is_none()));
+
+    site.after(60);
+    assert_eq!(site.world.running(site.db).len(), 5);
+    assert_eq!(site.volume().node, node(2));
+}
+
+#[test]
 fn no_other_task_takes_the_room_on_either_node() {
     for (link, places) in [
         (Link::Works, ["n2", "n1"]),
