@@ -205,6 +205,10 @@ fn a_namesake_in_another_folder_is_spared(host: &Host) -> anyhow::Result<()> {
 
     run("shop", "up --no-start")?.ok()?;
     ensure!(!run("link", "up --no-start")?.err.contains("belongs to"));
+    for line in ["up -d", "create", "run db", "down", "rm -f"] {
+        let refusal = run("blog", line)?.refused()?;
+        ensure!(refusal.contains("shop/docker: choose"), "{line}: {refusal}");
+    }
     run("shop", "down")?.ok()?;
     ensure!(run("blog", "up --no-start")?.err.contains("shop/docker"));
     ensure!(run("blog", "down -v")?.err.contains("shop/docker") && has_data()?);

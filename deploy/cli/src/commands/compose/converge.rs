@@ -158,6 +158,8 @@ pub(super) async fn converge<'a>(
         ));
     }
 
+    // A build would already replace the images of a namesake.
+    namesakes::check(compose, project).await?;
     let images = images::provide(compose, project, &names, &options.images);
     let image_ids = images.boxed_local().await?;
     let before = compose.containers(&project.name).await?;

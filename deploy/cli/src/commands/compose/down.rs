@@ -56,9 +56,7 @@ impl DownArgs {
     }
 
     pub(super) async fn apply(&self, compose: &Compose<'_>, scope: &Scope) -> anyhow::Result<()> {
-        if self.volumes {
-            namesakes::protect(compose, scope).await?;
-        }
+        namesakes::protect(compose, scope, self.volumes).await?;
 
         let mut selected = scope.project.clone();
         let mut remove_orphans = self.remove_orphans;
@@ -235,9 +233,7 @@ pub(crate) struct RmArgs {
 impl RmArgs {
     pub(super) async fn run(self, compose: &Compose<'_>) -> anyhow::Result<()> {
         let scope = compose.scope(&self.services).await?;
-        if self.volumes {
-            namesakes::protect(compose, &scope).await?;
-        }
+        namesakes::protect(compose, &scope, self.volumes).await?;
 
         let containers = Vec::from_iter(
             scope

@@ -18,7 +18,7 @@ use shoal_render::output;
 
 use super::order::side_by_side;
 use super::scope::{of_project, replicas_of};
-use super::{Compose, converge, hooks, images};
+use super::{Compose, converge, hooks, images, namesakes};
 use crate::parse::flags::Switch as _;
 use notifier::Notifier;
 use tree::{Changes, Snapshot, Tree};
@@ -127,7 +127,9 @@ impl<'a> Watcher<'a> {
         // The first scan comes before the build, so that an edit during the build is not lost.
         let notifier = Notifier::new().context("cannot watch files")?;
         let mut rules = self.rules(&notifier)?;
-        if !self.args.no_up {
+        if self.args.no_up {
+            namesakes::check(self.compose, self.project).await?;
+        } else {
             self.up(self.args.services.clone(), false).await?;
         }
         self.compose
