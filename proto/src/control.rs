@@ -236,6 +236,10 @@ pub struct StackRequest {
     pub configs: Vec<ConfigSpec>,
     /// Whether members of the stack that the request lacks are removed.
     pub prune: bool,
+    /// If not empty, the request prunes, but keeps these services. `prune` is then false, so that a leader of
+    /// release 0.5, which skips this field, removes nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub prune_except: BTreeSet<String>,
 }
 
 /// The requested connection of a container to a network.

@@ -34,6 +34,10 @@ pub struct StackRequest {
     pub external_volumes: BTreeSet<String>,
     /// Whether objects of the stack that the request lacks are removed.
     pub prune: bool,
+    /// If not empty, the request prunes, but keeps these services and the objects that they use. Leave `prune` false
+    /// beside it, so that a manager of release 0.5, which skips this member, removes nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub prune_except: BTreeSet<String>,
     pub resolve_image: ResolveImage,
 }
 

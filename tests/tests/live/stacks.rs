@@ -272,7 +272,14 @@ fn a_stack_is_built_planned_pruned_and_removed() -> anyhow::Result<()> {
 
     let plan = shop.shoal("plan --prune --format {{.Action}}:{{.Name}} shop")?;
     ensure!(plan.contains("remove:shop_migrate"), "{plan}");
-    shop.shoal("deploy --prune shop")?;
+    let inactive = "services: {migrate: {image: 'page:1', profiles: [tools]}}";
+    shop.write("tools.yaml", inactive)?;
+    let line = "plan -c compose.yaml,tools.yaml --prune --format {{.Action}}:{{.Name}} shop";
+    let plan = shop.shoal(line)?;
+    ensure!(plan.contains("keep:shop_migrate"), "{plan}");
+    let pruned = shop.run(&binary(), "deploy --prune shop")?;
+    ensure!(pruned.err.contains("shop_migrate is removed"), "{pruned:?}");
+    pruned.ok()?;
     assert_eq!(shop.shoal("services --format {{.Name}} shop")?, "shop_web");
     assert_eq!(shop.shoal("ps -q -f name=shop_web shop")?, tasks);
     assert_eq!(

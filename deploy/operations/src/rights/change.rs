@@ -232,6 +232,7 @@ fn deployment(deployer: Deployer<'_>, request: &StackRequest) -> Verdict {
         secrets,
         configs,
         prune: _,
+        prune_except: _,
     } = request;
     let scope = deployer.stack(name)?;
 

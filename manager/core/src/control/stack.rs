@@ -89,6 +89,10 @@ fn check_names(request: &StackRequest) -> Result<(), Failure> {
     Ok(())
 }
 
+fn prunes(request: &StackRequest) -> bool {
+    request.prune || !request.prune_except.is_empty()
+}
+
 /// Provides the networks, secrets and configs of a request, and begins its revision.
 fn prepare(
     store: &Store,
@@ -128,7 +132,8 @@ fn prepare(
 
     let target = Target::File {
         spec,
-        prune: request.prune,
+        prune: prunes(request),
+        spared: request.prune_except.clone(),
     };
     let mut begun = begin(&batch.store, &request.name, target, now, ids)?;
     begun.warnings.append(&mut batch.warnings);
@@ -155,6 +160,33 @@ fn add_service_warnings(begun: &mut Begun) {
     }
 }
 
+/// Returns the kind, name and fate of each network, secret and config that the revision lacks.
+fn leftovers(begun: &Begun) -> impl Iterator<Item = (&'static str, &String, Action)> {
+    begun.leftovers.iter().filter_map(|(object, action)| {
+        let name = match object {
+            Object::Network(network) => &network.spec.name,
+            Object::Secret(secret) => &secret.spec.name,
+            Object::Config(config) => &config.spec.name,
+            _ => return None,
+        };
+        Some((object.key().kind(), name, *action))
+    })
+}
+
+/// Adds a warning for each removal. A preview needs none, because it lists the actions.
+fn name_removals(begun: &mut Begun) {
+    let services = begun
+        .actions
+        .iter()
+        .filter(|(_, action)| *action == Action::Remove)
+        .map(|(name, _)| format!("service {name} is removed"));
+    let others = leftovers(begun)
+        .filter(|(_, _, action)| *action == Action::Remove)
+        .map(|(kind, name, _)| format!("{kind} {name} is removed when the deployment succeeds"));
+    let lines = Vec::from_iter(services.chain(others));
+    begun.warnings.extend(lines);
+}
+
 fn planned(mut changes: Vec<Change>, begun: Begun) -> Planned {
     changes.extend(begun.changes);
     let reply = Reply::Stack {
@@ -170,7 +202,10 @@ pub(super) fn deploy(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    let (batch, begun) = prepare(store, request, ids, now)?;
+    let (batch, mut begun) = prepare(store, request, ids, now)?;
+    if prunes(request) {
+        name_removals(&mut begun);
+    }
     Ok(planned(batch.changes, begun))
 }
 
@@ -184,14 +219,8 @@ pub fn preview(
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<Preview, Failure> {
     let (mut batch, mut begun) = prepare(store, request, ids, now)?;
-    for (object, action) in &begun.leftovers {
-        let name = match object {
-            Object::Network(network) => &network.spec.name,
-            Object::Secret(secret) => &secret.spec.name,
-            Object::Config(config) => &config.spec.name,
-            _ => continue,
-        };
-        batch.note(object.key().kind(), name, *action);
+    for (kind, name, action) in leftovers(&begun) {
+        batch.note(kind, name, action);
     }
 
     let room = room::measure(&begun.after, &request.name, ids, now, is_abandoned)?;
@@ -212,7 +241,8 @@ pub(super) fn roll_back(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    let begun = begin(store, name, Target::Rollback(to), now, ids)?;
+    let mut begun = begin(store, name, Target::Rollback(to), now, ids)?;
+    name_removals(&mut begun);
     Ok(planned(Vec::new(), begun))
 }
 

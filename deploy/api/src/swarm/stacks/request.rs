@@ -79,7 +79,8 @@ fn stack(
 ) -> Result<(StackRequest, Vec<Option<Lookup>>), ApiError> {
     let mut wanted = StackRequest {
         name: name.to_owned(),
-        prune: body.prune,
+        prune: body.prune && body.prune_except.is_empty(),
+        prune_except: body.prune_except,
         ..StackRequest::default()
     };
     let mut ids = context.entropy.clone();

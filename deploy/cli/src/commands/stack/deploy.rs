@@ -109,7 +109,11 @@ impl RequestFlags {
         let conversion = stack::convert(&project, &Disk)?;
         project::warn(&conversion.warnings);
         let mut request = conversion.request;
-        request.prune = self.prune;
+        if self.prune {
+            let name = |key: &String| stack::service_name(&project.name, key);
+            request.prune_except = project.disabled.keys().map(name).collect();
+            request.prune = request.prune_except.is_empty();
+        }
         request.resolve_image = self.resolve_image;
         check_size(&request)?;
 

@@ -79,7 +79,7 @@ fn change_row(change: &StackChange) -> Option<Row> {
 
     let mut details = vec![change.fields.join(", ")];
     if change.action == StackAction::Orphan {
-        details.push("not in the files".to_owned());
+        details.push("not in the files, or in an inactive profile".to_owned());
     }
     details.push(match change.unplaced_tasks {
         0 => change.message.clone(),

@@ -90,6 +90,53 @@ fn an_orphan_stays_and_returns_with_its_revision() {
 }
 
 #[test]
+fn a_prune_keeps_an_inactive_service_and_names_each_removal() {
+    let mut shop = Shop::new();
+    shop.omit("migrate");
+    shop.wanted("app").depends_on.clear();
+    let network = NetworkId::from_bits(1);
+    shop.file.networks.insert(network, overlay("back"));
+    Arc::make_mut(&mut shop.spec("app").task).networks = vec![on(network)];
+    shop.set_password("first");
+    shop.add("old");
+    let unused = overlay("unused");
+    shop.file.networks.insert(NetworkId::from_bits(2), unused);
+    shop.deploy();
+    let tasks = shop.tasks("app");
+
+    shop.omit("app");
+    shop.omit("old");
+    shop.file.networks.clear();
+    shop.file.secrets.clear();
+    shop.file.prune_except = ["app".into(), "never-deployed".into()].into();
+    let request = ControlRequest::DeployStack(Box::new(shop.file.clone()));
+    let Ok(ControlResponse::Stack { mut warnings, .. }) = shop.world.request(request) else {
+        panic!("the deployment was refused")
+    };
+    warnings.retain(|line| line.contains("is removed"));
+    assert_eq!(
+        warnings,
+        [
+            "service old is removed",
+            "network unused is removed when the deployment succeeds"
+        ]
+    );
+    shop.succeed();
+    assert!(!shop.has("old"));
+
+    // The revision that had the service in its file leaves the history.
+    for version in 2..=12 {
+        shop.set_image("db", &format!("db:{version}"));
+        shop.deploy();
+    }
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(shop.tasks("app"), tasks);
+    assert_eq!(password(&shop), b"first");
+    assert!(shop.world.store.network_by_name("back").is_some());
+}
+
+#[test]
 fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
     let mut shop = Shop::deployed();
     shop.set_image("migrate", "migrate:2");

@@ -1,6 +1,6 @@
 //! Begins a deployment, after a rehearsal of all its steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
@@ -22,7 +22,12 @@ use crate::volumes::names;
 
 pub(crate) enum Target {
     /// The networks, secrets and configs of `spec` have to exist, and its services need the label of the stack.
-    File { spec: StackSpec, prune: bool },
+    File {
+        spec: StackSpec,
+        prune: bool,
+        /// The services that stay as orphans despite `prune`.
+        spared: BTreeSet<String>,
+    },
     /// The revision with this number, or else the last one that has worked.
     Rollback(Option<u64>),
 }
@@ -51,10 +56,14 @@ pub(crate) fn begin(
     let stored = store.stack_by_name(name).map(Arc::as_ref);
     let mut warnings = Vec::new();
     let mut stack = match target {
-        Target::File { mut spec, prune } => {
+        Target::File {
+            mut spec,
+            prune,
+            spared,
+        } => {
             dependencies::check(&spec)?;
             warnings = dependencies::make_jobs(&mut spec)?;
-            with_file(store, name, spec, prune, now)?
+            with_file(store, name, spec, prune, &spared, now)?
         }
         Target::Rollback(number) => rolled_back(store, name, number, now)?,
     };
@@ -88,16 +97,16 @@ fn with_file(
     name: &str,
     mut spec: StackSpec,
     prune: bool,
+    spared: &BTreeSet<String>,
     now: Timestamp,
 ) -> Result<Stack, Failure> {
-    if !prune {
-        let orphans = store
-            .stack_services(name)
-            .filter(|service| !spec.services.contains_key(&service.spec.name));
-        spec.orphans = orphans
-            .map(|service| history::captured(&service, true))
-            .collect();
-    }
+    let orphans = store
+        .stack_services(name)
+        .filter(|service| !spec.services.contains_key(&service.spec.name))
+        .filter(|service| !prune || spared.contains(&service.spec.name));
+    spec.orphans = orphans
+        .map(|service| history::captured(&service, true))
+        .collect();
     history::check_size(&spec)?;
 
     let revision = StackRevision {
@@ -203,7 +212,8 @@ impl Begun {
             let is_known = stack
                 .revisions()
                 .any(|revision| revision.spec.service(name).is_some());
-            if stack.prunes || is_rollback && is_known {
+            let is_pruned = stack.prunes && !spec.orphans.contains_key(name);
+            if is_pruned || is_rollback && is_known {
                 if store
                     .stack(stack.id())
                     .is_some_and(|stored| is_at_work(store, stored, &service))
