@@ -27,7 +27,10 @@ pub const fn release_of(level: u64) -> Option<&'static str> {
 /// Stored fields, messages or rules that the previous release lacks. Ask `Store::allows` before the managers use a
 /// feature, and `Node::supports` before an agent has to understand it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {}
+pub enum Feature {
+    /// Unnamed volumes and binds tie their slots, `follow` is the default of all services, and data has one writer.
+    Data,
+}
 
 impl Feature {
     /// Returns the level that introduced the feature.

@@ -165,6 +165,31 @@ pub enum Storage {
     Shared,
 }
 
+/// Number of mounts that one status reports.
+pub const MAX_FOUND: usize = 64;
+
+/// A writable mount of a task whose data its spec does not show.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Found {
+    pub kind: FoundKind,
+    /// Name of the volume, or source of the bind with its templates expanded.
+    pub source: String,
+    /// Path in the container.
+    pub target: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FoundKind {
+    /// An unnamed volume that the task, or an earlier one of its slot, has changed.
+    Unnamed,
+    /// An unnamed volume of the slot that the task has not got, because its image has other files at that path.
+    Renewed,
+    /// A bind of a folder or a regular file on a disk of the node.
+    Bind,
+    /// A bind that other machines can write, too.
+    SharedBind,
+}
+
 /// Positions among the first 64 of a task's `named_volumes`. Names would enlarge the status of every task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MountSet(u64);

@@ -84,13 +84,13 @@ sparse_fields! {
     spec => Sparse, spec_version, awaits_port, stop_delay_ms,
     desired_state, status => Sparse, networks, ports, not_before, restart, endpoint_mode,
     by_update, running_since, ended_at, default_log_driver, service_labels, data_left_on, by_move,
-    named_resources, is_on_standby, restraint
+    named_resources, is_on_standby, restraint, slot_volumes
 }
 sparse_fields! {
     TaskStatus:
     state, timestamp, message, error, container => Sparse, ports, listens, cause, cause_since,
     has_shared_volumes, shared_mounts, is_interrupted, is_imported, restarts, first_run, is_out_of_service,
-    is_shortage, is_starving
+    is_shortage, is_starving, found
 }
 sparse_fields! {
     ContainerStatus:

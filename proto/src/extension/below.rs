@@ -1,5 +1,6 @@
 //! The settings that the previous release lacks, and their treatment at its level.
 
+use super::VOLUME_SHARE;
 use crate::level::{FIRST_LEVEL, Feature};
 
 /// The feature that a setting needs, and its treatment while the cluster's level lacks that feature.
@@ -27,7 +28,10 @@ pub enum OldLabel {
 
 impl Below {
     /// The settings of this level, by their labels. A test in the manager's core fails if one is missing.
-    const ROWS: &[(&str, Self)] = &[];
+    const ROWS: &[(&str, Self)] = &[(
+        VOLUME_SHARE,
+        Self::RefusedIfNew(Feature::Data, OldLabel::Renamed),
+    )];
 
     /// Returns the treatment of the setting with this label.
     pub fn of(label: &str) -> Self {

@@ -227,10 +227,10 @@ const VOLUMES: Group<ClusterSpec> = Group {
     rows: &[
         Extension {
             label: DEFAULT_VOLUME_AFFINITY,
-            help: "Volume affinity of single replicas and jobs that name none",
+            help: "Volume affinity of services that name none",
             flag: Flag::Choice("AFFINITY", &["follow", "preferred"]),
             values: "follow or preferred",
-            default: "follow, but preferred in clusters from before 0.4",
+            default: "follow",
             example: "preferred",
             is_secret: false,
             deployer: Allowed::Nothing,

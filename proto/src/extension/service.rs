@@ -20,6 +20,7 @@ pub const SCHEDULE_TIME_ZONE: &str = "shoal.schedule-time-zone";
 pub const STOP_DELAY: &str = "shoal.stop-delay";
 pub const UPDATE_CANARY: &str = "shoal.update-canary";
 pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
+pub const VOLUME_SHARE: &str = "shoal.volume-share";
 pub const WAIT_FOR_PORT: &str = "shoal.wait-for-port";
 
 impl Extended for ServiceSpec {
@@ -46,18 +47,32 @@ impl Extended for ServiceSpec {
 
 const STORAGE: Group<ServiceSpec> = Group {
     heading: "Storage",
-    rows: &[Extension {
-        label: VOLUME_AFFINITY,
-        help: "Keep tasks on the nodes that have their volumes",
-        flag: Flag::Choice("AFFINITY", &["follow", "preferred", "required", "none"]),
-        values: "follow, preferred, required or none",
-        default: "that of the cluster, but preferred for several replicas",
-        example: "required",
-        is_secret: false,
-        deployer: Allowed::Any,
-        set: set_volume_affinity,
-        reset: |spec| spec.volume_affinity = None,
-    }],
+    rows: &[
+        Extension {
+            label: VOLUME_AFFINITY,
+            help: "Keep tasks on the nodes that have their data",
+            flag: Flag::Choice("AFFINITY", &["follow", "preferred", "required", "none"]),
+            values: "follow, preferred, required or none",
+            default: "that of the cluster",
+            example: "required",
+            is_secret: false,
+            deployer: Allowed::Any,
+            set: set_volume_affinity,
+            reset: |spec| spec.volume_affinity = None,
+        },
+        Extension {
+            label: VOLUME_SHARE,
+            help: "Let several tasks write a volume: one on a common node, or one on each node",
+            flag: Flag::Choice("MODE", &["together", "per-node"]),
+            values: "together or per-node",
+            default: "one writer",
+            example: "together",
+            is_secret: false,
+            deployer: Allowed::Any,
+            set: set_volume_share,
+            reset: |spec| spec.volume_share = None,
+        },
+    ],
 };
 
 const NAMES: Group<ServiceSpec> = Group {
@@ -216,6 +231,11 @@ const JOBS: Group<ServiceSpec> = Group {
 
 fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     spec.volume_affinity = Some(text.to_ascii_lowercase().parse().ok()?);
+    Some(())
+}
+
+fn set_volume_share(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.volume_share = Some(text.to_ascii_lowercase().parse().ok()?);
     Some(())
 }
 

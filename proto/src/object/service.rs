@@ -9,6 +9,7 @@ use strum::IntoStaticStr;
 use super::Meta;
 use super::job::JobStatus;
 use super::rollout::{Comparison, FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
+use crate::codec::is_default;
 use crate::id::{NetworkId, ServiceId};
 use crate::network::requests::SiteFailure;
 use crate::spec::autoscale::Step;
@@ -146,6 +147,20 @@ pub struct Service {
     /// `None` unless the routed requests of the service fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site_failure: Option<Box<SiteFailure>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub inherited: Inherited,
+}
+
+/// The behaviour that a service keeps from before an upgrade or an import. A new affinity ends both failovers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inherited {
+    /// Whether several replicas may write volumes of one name without `shoal.volume-share`.
+    pub is_per_node: bool,
+    /// Whether a single replica that writes to shared storage is replaced while its node is lost.
+    pub leaves_shares: bool,
+    /// Whether the default affinity is `preferred`, with which a standby copy takes over.
+    pub promotes_standby: bool,
 }
 
 impl Service {

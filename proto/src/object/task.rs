@@ -20,7 +20,7 @@ use crate::codec::is_default;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use crate::time::Timestamp;
-use crate::volume::MountSet;
+use crate::volume::{Found, MountSet};
 
 pub use state::*;
 
@@ -105,6 +105,9 @@ pub struct TaskStatus {
     /// Whether the kernel keeps killing processes of the running task at the task's own memory limit.
     #[serde(skip_serializing_if = "is_default")]
     pub is_starving: bool,
+    /// The data that the node has found in the mounts of a task that has started. Entries are never taken back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub found: Box<[Found]>,
 }
 
 impl TaskStatus {
@@ -181,6 +184,10 @@ pub struct Task {
     /// Name of the node that has the slot's volumes, if the task was placed on another node. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_left_on: Option<Arc<str>>,
+    /// The slot's unnamed volumes on the task's node, the current ones first. At each path, the container gets the first
+    /// one that was filled with the files of its image. Only the store sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub slot_volumes: Box<[Found]>,
     /// Whether the task stays `STARTING` until it listens, unless it has a health check. Only the store sets it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_port: bool,

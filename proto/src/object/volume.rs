@@ -1,4 +1,4 @@
-//! Named volumes on the disks of nodes, with their users and their moves.
+//! The data on the disks of nodes, which is volumes and binds, with their users and their moves.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub struct Volume {
     /// Users need the name after the node was removed, too. Only the store sets it.
     pub node_name: Arc<str>,
     pub epoch: u64,
-    /// Stays `New` for volumes that no node reports, which are those of plugins.
+    /// Stays `New` for volumes that no node reports, which are those of plugins, and binds.
     pub origin: Origin,
     /// Version of the store at which node, epoch or origin last changed. Only the store sets it.
     pub ordered_in: u64,
@@ -69,9 +69,38 @@ pub struct Volume {
     /// Whether a changed name has given the place of this data to another volume, and no user has settled that.
     #[serde(skip_serializing_if = "is_default")]
     pub is_displaced: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub kind: VolumeKind,
+}
+
+/// The way by which a task finds a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum VolumeKind {
+    /// A spec has its name.
+    #[default]
+    Named,
+    /// The node has made it for this path of a container, and its slot owns it.
+    Unnamed(String),
+    /// The name is the path of a folder or a file of the node. It neither moves nor is saved.
+    Bind,
 }
 
 impl Volume {
+    /// Returns whether the reports of nodes and the orders to them cover the volume.
+    pub fn is_reported(&self) -> bool {
+        !self.is_of_plugin && self.kind != VolumeKind::Bind
+    }
+
+    /// Returns the words for the volume in a message, such as `the volume rows`.
+    pub fn title(&self) -> String {
+        let name = &self.name;
+        match &self.kind {
+            VolumeKind::Named => format!("the volume {name}"),
+            VolumeKind::Unnamed(path) => format!("the unnamed volume at {path}"),
+            VolumeKind::Bind => format!("the bound path {name}"),
+        }
+    }
+
     pub const fn mark(&self) -> Mark {
         Mark {
             id: self.id,

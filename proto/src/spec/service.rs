@@ -10,7 +10,7 @@ use strum::{EnumString, IntoStaticStr};
 
 use super::autoscale::Autoscale;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
-use super::volume::VolumeAffinity;
+use super::volume::{VolumeAffinity, VolumeShare};
 use super::{BackupSpec, ContainerSpec, DigestSource, Labels, Schedule};
 use crate::network::route::Route;
 use crate::syntax::platform::go_architecture;
@@ -38,9 +38,12 @@ pub struct ServiceSpec {
     /// Settings for rollbacks; `None` selects the defaults of [`UpdateConfig`].
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
-    /// `None` if the user has not chosen one, which selects `Preferred`.
+    /// `None` if the user has not chosen one, which selects that of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_affinity: Option<VolumeAffinity>,
+    /// `None` if the user has not allowed several writers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_share: Option<VolumeShare>,
     /// Whether the request contained the networks outside the task template, as clients did before
     /// API 1.25. The networks are stored in the template, but the API shows them where the user
     /// gave them.

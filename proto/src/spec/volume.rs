@@ -1,6 +1,7 @@
-//! The volumes that tie a slot to a node.
+//! The mounts that hold data, as far as a spec shows that. Nodes report the rest as [`Found`](crate::volume::Found).
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use strum::EnumString;
@@ -26,6 +27,32 @@ const NOT_ON_DISK: [&str; 16] = [
     "tmpfs",
     "virtiofs",
 ];
+
+/// Binds of these paths are never data.
+const SYSTEM_FILES: [&str; 3] = ["/", "/etc/localtime", "/etc/timezone"];
+/// Binds at or below these folders are never data.
+const SYSTEM_FOLDERS: [&str; 7] = [
+    "/dev",
+    "/proc",
+    "/sys",
+    "/run",
+    "/var/run",
+    "/var/log",
+    "/var/lib/docker",
+];
+/// Unnamed volumes at or below these folders are never data.
+const SCRATCH_FOLDERS: [&str; 5] = ["/tmp", "/var/tmp", "/run", "/var/cache", "/var/log"];
+
+/// The meaning of a volume's name in a service with several writing tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, EnumString)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum VolumeShare {
+    /// All tasks run on the node of one volume, and may write at the same time.
+    Together,
+    /// Each node has a volume of its own.
+    PerNode,
+}
 
 /// How firmly a slot stays with its volumes, from the loosest to the firmest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -57,6 +84,21 @@ pub fn is_shared_file_system(kind: &str) -> bool {
     family != "tmpfs" && NOT_ON_DISK.contains(&family)
 }
 
+/// Returns whether a bind of this path of a host is never data.
+pub fn is_system_path(source: &str) -> bool {
+    let path = Path::new(source);
+    SYSTEM_FILES.iter().any(|file| path == Path::new(file))
+        || SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder))
+}
+
+/// Returns whether an unnamed volume at this path of a container is never data.
+pub fn is_scratch_path(target: &str) -> bool {
+    let path = Path::new(target);
+    SCRATCH_FOLDERS
+        .iter()
+        .any(|folder| path.starts_with(folder))
+}
+
 /// Returns whether a plugin can have this name, which is also the name of its socket.
 pub fn is_plugin_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -72,11 +114,32 @@ impl Mount {
     }
 
     fn is_named_volume(&self) -> bool {
-        let is_per_task = self.source.contains(".Task.ID") || self.source.contains(".Task.Name");
         self.kind == MountKind::Volume
-            && !self.source.is_empty()
-            && !is_per_task
+            && self.has_lasting_source()
             && is_on_own_disk(&self.volume_driver, &self.volume_options)
+    }
+
+    /// Returns whether the next task of the slot gets the same source.
+    fn has_lasting_source(&self) -> bool {
+        let is_per_task = self.source.contains(".Task.ID") || self.source.contains(".Task.Name");
+        !self.source.is_empty() && !is_per_task
+    }
+
+    /// Returns whether the task can write to a volume whose options name NFS or the like.
+    pub fn is_written_share(&self) -> bool {
+        let kind = self.volume_options.get("type");
+        self.kind == MountKind::Volume
+            && !self.read_only
+            && (self.has_lasting_source() || self.source.is_empty())
+            && kind.is_some_and(|kind| is_shared_file_system(kind))
+    }
+
+    /// Returns whether the mount is a bind that is data, if the node finds a folder or a regular file at its source.
+    pub fn is_written_bind(&self) -> bool {
+        self.kind == MountKind::Bind
+            && !self.read_only
+            && self.has_lasting_source()
+            && !is_system_path(&self.source)
     }
 }
 
@@ -118,7 +181,18 @@ impl ServiceSpec {
             self.mode,
             ServiceMode::Replicated { replicas: 0 | 1 } | ServiceMode::ReplicatedJob { .. }
         );
-        is_one && self.volume_affinity != Some(VolumeAffinity::None)
+        (is_one || self.writes_together() && !self.mode.is_global())
+            && self.volume_affinity != Some(VolumeAffinity::None)
+    }
+
+    pub fn writes_together(&self) -> bool {
+        self.volume_share == Some(VolumeShare::Together)
+    }
+
+    /// Returns whether the service has more than one replica, or may get more by autoscaling.
+    pub fn has_several_replicas(&self) -> bool {
+        let may_grow = self.autoscale.bounds.is_some_and(|bounds| bounds.max > 1);
+        matches!(self.mode, ServiceMode::Replicated { replicas } if replicas > 1 || may_grow)
     }
 
     /// Returns the affinity of a task without the cluster's default. During an update, its container may be of an older spec.
@@ -138,6 +212,17 @@ impl ServiceSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_of_the_system_and_scratch_folders_are_no_data() {
+        for source in ["/", "/etc/localtime", "/var/run/docker.sock", "/var/log/"] {
+            assert!(is_system_path(source), "{source}");
+        }
+        for source in ["/etc", "/srv/db", "/running", "/var/lib/docker-data"] {
+            assert!(!is_system_path(source), "{source}");
+        }
+        assert!(is_scratch_path("/var/cache/nginx") && !is_scratch_path("/tmpdata"));
+    }
 
     fn is_local(change: impl FnOnce(&mut Mount)) -> bool {
         let mut mount = Mount {
