@@ -213,8 +213,8 @@ async fn start_registry(
     Ok((tokio::spawn(service.run(shutdown.clone())), access))
 }
 
-/// Opens the node. Until `shutdown` is cancelled, backs up its cluster, and gives the registry the users and
-/// rights of the cluster.
+/// Opens the node. Until `shutdown` is cancelled, sweeps its logs, backs up its cluster, and gives the registry the
+/// users and rights of the cluster.
 async fn open_node(
     settings: &Settings,
     engine: &Engine,
@@ -223,6 +223,9 @@ async fn open_node(
     access: ClusterAccess,
     shutdown: &CancellationToken,
 ) -> Node {
+    let sweeping = shoal_executor::keep_sweeping_logs(engine.clone(), settings.min_free_disk);
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(sweeping));
+
     let node = Node::open(node_options(
         settings, engine, servers, advisories, shutdown,
     ))

@@ -1,9 +1,9 @@
-//! The logs of tasks without `max-size`: they share a budget, and outlive their containers.
+//! The logs without `max-size`: they share a budget, and the logs of tasks outlive their containers.
 //!
 //! ## Design notes
 //! - The shim rotates such a log, and lets it have the whole budget at most. So one log cannot fill the disk, also
 //!   while no daemon runs. The sweep enforces the sum.
-//! - The removal of a container moves its log to `logs/SERVICE/` in the data root. The file's name has all facts.
+//! - The removal of a task's container moves its log to `logs/SERVICE/` in the data root. The file's name has all facts.
 //! - A container that is older than the budget has one file without a limit. Its user has never agreed to lose lines,
 //!   so the sweep counts it only while the disk is nearly full.
 
@@ -114,10 +114,8 @@ impl TaskLogs {
     }
 }
 
-/// Returns whether a container runs a task, and has a JSON log whose size nobody has chosen.
+/// Returns whether a container has a JSON log whose size nobody has chosen.
 fn lacks_own_limit(record: &Record) -> bool {
     let log = &record.host_config.log_config;
-    record.internal.task.is_some()
-        && log.kind == "json-file"
-        && !log.config.contains_key("max-size")
+    log.kind == "json-file" && !log.config.contains_key("max-size")
 }

@@ -98,7 +98,7 @@ checks! {
     DISK_FILLING = "disk-filling", Warning,
         "a disk is filling up";
     DEFAULT_LOGS = "default-logs", Note,
-        "the logs of plain containers have no size limit by default";
+        "the logs of containers have no size limit by default";
     HOST_RESERVE = "host-reserve", Note,
         "containers can use up the memory and the processes that ssh and the daemon need";
     NODE_OVERBOOKED = "node-overbooked", Warning,

@@ -84,6 +84,18 @@ pub struct Daemon {
     pub backup_age: Option<Duration>,
 }
 
+impl Daemon {
+    /// Returns the default of logs, in which their budget counts as a `max-size`.
+    pub(crate) fn effective_log(&self) -> LogDriver {
+        let mut log = self.default_log.clone();
+        if self.has_log_budget {
+            let size = log.options.entry("max-size".to_owned());
+            size.or_insert_with(|| "budget".to_owned());
+        }
+        log
+    }
+}
+
 impl Host {
     pub fn check(&self) -> Vec<Finding> {
         let node = Object::node(&self.name);
@@ -135,7 +147,7 @@ impl Host {
             let cure = format!("prlimit --nofile=1048576 --pid \"$(cat {pidfile})\"");
             findings.push(OPEN_FILES.found(node, format!("the limit is {limit}"), cure));
         }
-        if is_unlimited(None, &daemon.default_log) {
+        if is_unlimited(None, &daemon.effective_log()) {
             let cure = self.configure(r#"{"log-opts": {"max-size": "20m", "max-file": "5"}}"#);
             findings.push(DEFAULT_LOGS.found(node, "", cure));
         }

@@ -90,8 +90,8 @@ pub fn start_agent(
     }
     let examining = checkup::run(engine.clone(), findings);
     tracker.spawn(stop.clone().run_until_cancelled_owned(examining));
-    let sweeping = logs::run(engine.clone(), handle.clone());
-    tracker.spawn(stop.clone().run_until_cancelled_owned(sweeping));
+    let forgetting = logs::keep_forgetting(engine.clone(), handle.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(forgetting));
     tracker.spawn(image_port::run(
         start.listen_ip,
         start.identity,

@@ -1,4 +1,4 @@
-//! Opens the logs of tasks, and decides when to sweep them.
+//! Opens the logs of tasks, and decides when to sweep the logs of all containers.
 //!
 //! ## Design notes
 //! A sweep looks at each file. But logs cannot grow by more than the disk loses in free space, which takes one system
@@ -9,11 +9,11 @@ use std::time::Duration;
 use shoal_agent::AgentHandle;
 use shoal_engine::Engine;
 use shoal_engine::container::{LogOptions, LogStream};
-use shoal_engine::task_logs::TaskLogs;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use tokio::time::{Instant, sleep};
 
+use crate::storage::disk::{self, MinFree};
 use crate::task::container_of;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -41,12 +41,6 @@ pub(crate) async fn open(
     }
 }
 
-/// Runs until it is dropped.
-pub(crate) async fn run(engine: Engine, agent: AgentHandle) {
-    let logs = engine.task_logs();
-    tokio::join!(keep_sweeping(&engine), keep_forgetting(&logs, &agent));
-}
-
 /// The facts that tell whether a sweep may have work.
 struct Schedule {
     swept_at: Instant,
@@ -67,7 +61,9 @@ impl Schedule {
     }
 }
 
-async fn keep_sweeping(engine: &Engine) {
+/// Keeps the logs within their budget until it is dropped, also outside of a cluster. Without `min_free`, the disk never
+/// counts as nearly full.
+pub async fn keep_sweeping_logs(engine: Engine, min_free: Option<MinFree>) {
     let logs = engine.task_logs();
     let mut schedule = Schedule {
         swept_at: Instant::now(),
@@ -77,9 +73,10 @@ async fn keep_sweeping(engine: &Engine) {
     };
     let mut has_failed = false;
     loop {
-        let has_pressure = engine.disk_pressure().borrow().is_some();
         let mut pause = INTERVAL;
         let round = async {
+            let has_pressure =
+                disk::is_nearly_full(&engine, min_free, schedule.has_pressure).await?;
             if schedule.is_due(logs.free_bytes().await?, has_pressure, Instant::now()) {
                 schedule.spare_bytes = logs.sweep(has_pressure).await?;
                 schedule.swept_at = Instant::now();
@@ -91,7 +88,7 @@ async fn keep_sweeping(engine: &Engine) {
         };
         let result = round.await;
         if !has_failed && let Err(failure) = &result {
-            tracing::warn!(%failure, "cannot keep the logs of tasks within their budget");
+            tracing::warn!(%failure, "cannot keep the logs within their budget");
         }
         has_failed = result.is_err();
         sleep(pause).await;
@@ -99,7 +96,8 @@ async fn keep_sweeping(engine: &Engine) {
 }
 
 /// Removes the logs of removed services. Only a manager can tell, because the node may have no task of them left.
-async fn keep_forgetting(logs: &TaskLogs, agent: &AgentHandle) {
+pub(crate) async fn keep_forgetting(engine: Engine, agent: AgentHandle) {
+    let logs = engine.task_logs();
     let mut due = Instant::now();
     loop {
         sleep(INTERVAL).await;

@@ -370,7 +370,7 @@ pub fn host_name() -> String {
     machine.nodename().to_string_lossy().into_owned()
 }
 
-/// Limits for the logs of tasks that have no `max-size`.
+/// Limits for the logs that have no `max-size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskLogOptions {
     pub budget: LogBudget,

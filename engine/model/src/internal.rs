@@ -23,7 +23,8 @@ pub struct InternalOptions {
     pub task: Option<TaskId>,
     /// Labels for the executor's own use. `docker inspect` does not show them.
     pub task_labels: BTreeMap<String, String>,
-    /// Whether the container was created while its node had a budget for the logs of tasks. The engine sets it.
+    /// Whether the container was created while its node had a budget for its log. The engine sets it, also for
+    /// plain containers, which have had no budget up to release 0.5.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_log_budget: bool,
 }

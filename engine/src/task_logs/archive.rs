@@ -330,6 +330,27 @@ mod tests {
     }
 
     #[test]
+    fn a_new_plain_container_without_its_own_limit_is_rotated() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("containers")).unwrap();
+        let mut archive = archive(root.path(), &[]);
+        let mut record = crate::container::record::tests::record("id", "plain");
+        record.host_config.log_config.kind = "json-file".to_owned();
+        assert_eq!(archive.rotation(&record), None, "older than the budget");
+
+        record.internal.has_log_budget = true;
+        assert!(archive.rotation(&record).is_some());
+
+        let mut limited = record.clone();
+        let options = &mut limited.host_config.log_config.config;
+        options.insert("max-size".to_owned(), "-1".to_owned());
+        assert_eq!(archive.rotation(&limited), None);
+
+        archive.options.budget = LogBudget::Off;
+        assert_eq!(archive.rotation(&record), None);
+    }
+
+    #[test]
     fn an_empty_log_is_not_kept() {
         let root = tempfile::tempdir().unwrap();
         let archive = archive(root.path(), &[]);

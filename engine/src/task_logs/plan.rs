@@ -11,16 +11,24 @@ use std::time::SystemTime;
 
 use shoal_proto::id::ServiceId;
 
+/// The logs of one owner count as one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    Service(ServiceId),
+    /// A plain container, by its position in the sweep's list.
+    Container(usize),
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LogFile {
     /// The newest file of the log.
     pub(super) log: PathBuf,
     /// 0 for the newest file, and higher for older ones.
     pub(super) number: u32,
-    pub(super) service: ServiceId,
+    pub(super) owner: Owner,
     pub(super) bytes: u64,
     pub(super) modified: SystemTime,
-    /// Whether a running task appends to the file.
+    /// Whether a running container appends to the file.
     pub(super) is_written: bool,
 }
 
@@ -40,12 +48,12 @@ pub(super) fn plan(files: Vec<LogFile>, limit_bytes: u64, file_bytes: u64) -> Ve
     }
 
     let is_unrotated = |file: &LogFile| file.bytes > 2 * file_bytes;
-    let mut services = BTreeMap::<ServiceId, Vec<LogFile>>::new();
+    let mut owners = BTreeMap::<Owner, Vec<LogFile>>::new();
     for file in files {
-        services.entry(file.service).or_default().push(file);
+        owners.entry(file.owner).or_default().push(file);
     }
     let mut sizes = BinaryHeap::new();
-    for (service, files) in &mut services {
+    for (owner, files) in &mut owners {
         // The last file is cut first.
         files.sort_by_key(|file| {
             let size = file.is_written.then_some(Reverse(file.bytes));
@@ -56,20 +64,20 @@ pub(super) fn plan(files: Vec<LogFile>, limit_bytes: u64, file_bytes: u64) -> Ve
                 Reverse(file.number),
             ))
         });
-        sizes.push((files.iter().map(|file| file.bytes).sum::<u64>(), *service));
+        sizes.push((files.iter().map(|file| file.bytes).sum::<u64>(), *owner));
     }
 
     let mut cuts = Vec::new();
     while total > limit_bytes
-        && let Some((size, service)) = sizes.pop()
-        && let Some(file) = services.get_mut(&service).and_then(Vec::pop)
+        && let Some((size, owner)) = sizes.pop()
+        && let Some(file) = owners.get_mut(&owner).and_then(Vec::pop)
     {
         let kept_bytes = match file.is_written || is_unrotated(&file) {
             true => file_bytes.min(file.bytes / 2),
             false => 0,
         };
         total -= file.bytes - kept_bytes;
-        sizes.push((size - (file.bytes - kept_bytes), service));
+        sizes.push((size - (file.bytes - kept_bytes), owner));
         cuts.push(Cut { file, kept_bytes });
     }
     cuts
@@ -88,7 +96,7 @@ mod tests {
         LogFile {
             log: log.into(),
             number,
-            service: ServiceId::from_bits(log.as_bytes()[0].into()),
+            owner: Owner::Service(ServiceId::from_bits(log.as_bytes()[0].into())),
             bytes,
             modified: SystemTime::UNIX_EPOCH + Duration::from_secs(second),
             is_written: log.ends_with('!') && number == 0,
@@ -121,6 +129,21 @@ mod tests {
         let mut files = Vec::from_iter((10..30).map(|run| file(&format!("crash{run}"), 0, 1, run)));
         files.push(file("quiet", 0, 8, 1));
         assert_eq!(cuts(&files, 26), ["crash10.0 keeps 0", "crash11.0 keeps 0"]);
+    }
+
+    #[test]
+    fn each_plain_container_pays_for_its_own_log() {
+        let plain = |position, file| LogFile {
+            owner: Owner::Container(position),
+            ..file
+        };
+        let files = [
+            file("service", 0, 8, 1),
+            plain(0, file("quiet", 0, 8, 2)),
+            plain(1, file("noisy!", 0, 4, 9)),
+            plain(1, file("noisy!", 1, 10, 8)),
+        ];
+        assert_eq!(cuts(&files, 25), ["noisy!.1 keeps 0"]);
     }
 
     #[test]

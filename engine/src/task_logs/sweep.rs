@@ -7,13 +7,12 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use shoal_engine_sys::fs::{if_present, ignore_missing};
-use shoal_proto::id::ServiceId;
 use shoal_runtime::logs::file::numbered;
 
 use super::archive::{Archive, Generation, generations};
 use super::budget::Budget;
 use super::lacks_own_limit;
-use super::plan::{Cut, LogFile, plan};
+use super::plan::{Cut, LogFile, Owner, plan};
 use crate::engine::Inner;
 use crate::usage::task_of;
 
@@ -26,7 +25,7 @@ pub(super) fn sweep(inner: &Inner, is_disk_nearly_full: bool) -> io::Result<u64>
     for (log, file) in archive.files()? {
         if inner.now().since(log.ended) >= archive.options.retention {
             archive.remove(&log, file.number)?;
-        } else if let Some(mut file) = measure(&file, log.service, false)? {
+        } else if let Some(mut file) = measure(&file, Owner::Service(log.service), false)? {
             file.bytes = file.bytes.max(LEAST_KEPT_BYTES);
             files.push(file);
         }
@@ -38,16 +37,18 @@ pub(super) fn sweep(inner: &Inner, is_disk_nearly_full: bool) -> io::Result<u64>
 
     // The pressure may be one of inodes, or of the images' own disk, and no cut would help there.
     let is_disk_nearly_full = is_disk_nearly_full && disk.free_bytes < disk.margin();
-    for container in inner.containers.all() {
+    for (position, container) in inner.containers.all().into_iter().enumerate() {
         let counted = {
             let record = container.record();
             let counts = record.internal.has_log_budget || is_disk_nearly_full;
-            let task = task_of(&record).filter(|_| counts && lacks_own_limit(&record));
-            task.map(|task| (task.service, record.state.phase.has_process()))
+            let service = task_of(&record).map(|task| Owner::Service(task.service));
+            let owner = service.unwrap_or(Owner::Container(position));
+            let is_running = record.state.phase.has_process();
+            (counts && lacks_own_limit(&record)).then_some((owner, is_running))
         };
-        if let Some((service, is_running)) = counted {
+        if let Some((owner, is_running)) = counted {
             for file in generations(&container.folder)? {
-                files.extend(measure(&file, service, is_running)?);
+                files.extend(measure(&file, owner, is_running)?);
             }
         }
     }
@@ -63,14 +64,14 @@ pub(super) fn sweep(inner: &Inner, is_disk_nearly_full: bool) -> io::Result<u64>
 }
 
 /// Returns `None` if the file is gone, or has no lines to lose.
-fn measure(file: &Generation, service: ServiceId, is_running: bool) -> io::Result<Option<LogFile>> {
+fn measure(file: &Generation, owner: Owner, is_running: bool) -> io::Result<Option<LogFile>> {
     let Some(metadata) = if_present(file.entry.metadata())?.filter(|file| file.len() > 0) else {
         return Ok(None);
     };
     Ok(Some(LogFile {
         log: file.entry.path().with_file_name(&file.log),
         number: file.number,
-        service,
+        owner,
         bytes: metadata.len(),
         modified: metadata.modified()?,
         is_written: is_running && file.number == 0,
@@ -79,7 +80,11 @@ fn measure(file: &Generation, service: ServiceId, is_running: bool) -> io::Resul
 
 fn apply(archive: &Archive, cut: &Cut) -> io::Result<()> {
     let LogFile { log, number, .. } = &cut.file;
-    match archive.log_at(cut.file.service, log) {
+    let archived = match cut.file.owner {
+        Owner::Service(service) => archive.log_at(service, log),
+        Owner::Container(_) => None,
+    };
+    match archived {
         Some(kept) if cut.kept_bytes == 0 => archive.remove(&kept, *number),
         None if cut.kept_bytes == 0 && *number > 0 => {
             fs::remove_file(numbered(log, *number, false))

@@ -16,7 +16,7 @@ use crate::mesh::shell;
 /// Leaves out the checks that depend on the machine of the test, and whose cures would change that machine.
 /// Whether a stopped node is down when the leader goes depends on the timing, too.
 const DOCTOR: &str = "doctor --format json --ignore kernel-option,kernel-not-checked,\
-                      kernel-setting,open-files,disk-full,disk-filling,default-logs,node-down,\
+                      kernel-setting,open-files,disk-full,disk-filling,node-down,\
                       boot-secrets,boot-volume,boot-network,service-reservation";
 
 fn findings(output: &str) -> anyhow::Result<Vec<Value>> {

@@ -183,7 +183,7 @@ fn logs_outlive_their_tasks_within_a_budget_until_their_service_is_removed() -> 
     lab.shoal(&["kill", "w1"])?.ok()?;
     lab.shoal(&["start", "w1"])?.ok()?;
 
-    // Three logs of 4 MB each on the worker. A plain container has no limit.
+    // Three logs of 4 MB each on the worker. A plain container shares the budget of its node.
     let noise = "yes $(printf %01000d 0) | head -n 4000; echo last; exec sleep 1000";
     let options = "--constraint node.role==worker --replicas 3";
     lab.service("m1", "noisy", options, &["sh", "-c", noise])?;
@@ -203,7 +203,8 @@ fn logs_outlive_their_tasks_within_a_budget_until_their_service_is_removed() -> 
         ensure!(lines.matches("last").count() == 3);
         let kib = logs_kib(&lab, "w1")?;
         ensure!((1000..2100).contains(&kib), "{kib} KiB");
-        ensure!(lab.ok("m1", "logs plain")?.lines().count() == 4001);
+        let plain = lab.ok("m1", "logs plain")?;
+        ensure!(plain.contains("last") && plain.lines().count() < 2100);
         Ok(())
     })?;
 

@@ -41,17 +41,13 @@ pub struct FailedDial {
 impl Answer {
     pub fn new(host: Host, failed_dials: Vec<FailedDial>, clock: (Timestamp, Timestamp)) -> Self {
         let findings = host.check();
-        let mut daemon = host.daemon.unwrap_or_default();
-        if daemon.has_log_budget {
-            let size = daemon.default_log.options.entry("max-size".to_owned());
-            size.or_insert_with(|| "budget".to_owned());
-        }
+        let daemon = host.daemon.unwrap_or_default();
         Self {
             name: host.name,
             findings,
             clock,
             failed_dials,
-            default_log: daemon.default_log,
+            default_log: daemon.effective_log(),
             sockets: daemon.sockets,
             backup_age: daemon.backup_age,
             memory: host.memory,

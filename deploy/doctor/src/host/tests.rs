@@ -177,6 +177,15 @@ fn a_node_outside_of_its_cluster_says_so() {
 }
 
 #[test]
+fn a_budget_is_limit_enough_for_logs() {
+    let found = with_daemon(|daemon| {
+        daemon.default_log = LogDriver::default();
+        daemon.has_log_budget = true;
+    });
+    assert_eq!(found, []);
+}
+
+#[test]
 fn logs_inherit_only_the_limit_of_the_same_driver() {
     let found = with_daemon(|daemon| daemon.default_log = LogDriver::default());
     assert_only(&found, "default-logs", "max-size");

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_engine::Engine;
+use shoal_proto::error::Failure;
 
 use self::cleaner::Cleaner;
 pub use self::limit::MinFree;
@@ -141,6 +142,22 @@ impl Drop for DiskWatch {
     fn drop(&mut self) {
         self.engine.set_disk_pressure(None);
     }
+}
+
+/// Returns whether the disk of the data root is nearly full. Unlike a [`DiskWatch`], this needs no cluster.
+pub(crate) async fn is_nearly_full(
+    engine: &Engine,
+    min_free: Option<MinFree>,
+    was_nearly_full: bool,
+) -> Result<bool, Failure> {
+    let Some(min_free) = min_free else {
+        return Ok(false);
+    };
+    let engine = engine.clone();
+    let measured = tokio::task::spawn_blocking(move || spaces(&engine)).await;
+    let measured = measured.map_err(|error| Failure::internal(&error))?;
+    let (data_root, _) = measured.map_err(|error| Failure::internal(&error))?;
+    Ok(min_free.shortage(data_root, was_nearly_full).is_some())
 }
 
 /// Measures the file systems of the data root and of the images. Blocks.

@@ -315,10 +315,10 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Free space below which a node of a cluster removes unused task images and takes no new \
          tasks: a size, a percentage or off [default: 5%, at most 2GB]"),
     directive("log-budget", Text, Start,
-        "Disk space that the logs of tasks without max-size share: a size or off [default: a tenth \
-         of the disk, at most 5GB]"),
+        "Disk space that the logs without max-size share: a size or off [default: a tenth of the \
+         disk, at most 5GB]"),
     directive("log-retention", Text, Start,
-        "Time for which such logs outlive their tasks, or 0 [default: 7d]"),
+        "Time for which such logs of tasks outlive them, or 0 [default: 7d]"),
     directive("advisory-source", Text, Start,
         "URL below which ECOSYSTEM/all.zip has the advisories [default: the bucket of osv.dev]"),
     directive("advisory-ecosystems", Text, Start,

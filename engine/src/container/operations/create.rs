@@ -211,7 +211,7 @@ fn plan(
     validate::config(&config)?;
     let options = inner.current();
     defaults::fill_in(&options.containers, &mut host_config);
-    internal.has_log_budget = internal.task.is_some() && inner.task_logs.has_budget();
+    internal.has_log_budget = inner.task_logs.has_budget();
     let mut warnings = validate::supported(&mut host_config)?;
     warnings.extend(validate::host_config(&options, &config, &host_config)?);
     warnings.extend(validate::ignored(&config, &host_config));
