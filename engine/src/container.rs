@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::stream::BoxStream;
 use shoal_kit::blocking;
@@ -290,6 +291,14 @@ impl Containers {
             &self.inner.containers.find(id)?,
             condition,
         ))
+    }
+
+    /// Records that the task of a container has ended, so that the container no longer protects its volumes. An exit
+    /// does not show that, because a node without a manager starts the container again.
+    pub fn note_task_ended(&self, id: &str) {
+        if let Some(container) = self.inner.containers.get(id) {
+            container.has_task_ended.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Deletes the secrets and configs of a container that has no process. It cannot start again then.

@@ -197,7 +197,13 @@ impl Inner {
     }
 
     fn check_unused(&self, name: &str) -> Result<(), Failure> {
-        let users = self.users(name);
+        self.check_unused_without(name, &[])
+    }
+
+    /// Fails if the volume has other users than the `leaving` containers.
+    fn check_unused_without(&self, name: &str, leaving: &[String]) -> Result<(), Failure> {
+        let mut users = self.users(name);
+        users.retain(|user| !leaving.contains(user));
         if users.is_empty() {
             return Ok(());
         }

@@ -487,6 +487,7 @@ impl Controller for TaskController {
         };
         let running = |phase: Phase, _| phase.is_running().then_some(());
         let container = &found.id;
+        self.shared.engine.containers().note_task_ended(container);
         loop {
             // The container stays for its log. Its secrets may since have been withdrawn.
             let containers = self.shared.engine.containers();

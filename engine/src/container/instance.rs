@@ -94,6 +94,8 @@ pub(crate) struct Container {
     pub(crate) boots: AtomicBool,
     /// Whether a client has begun to wait for the container's exit or removal.
     pub(crate) is_awaited: AtomicBool,
+    /// Whether the executor has told this daemon that the container's task has ended for good.
+    pub(crate) has_task_ended: AtomicBool,
 }
 
 /// The present run of a container, or the next one while it has no shim.
@@ -182,6 +184,7 @@ impl Container {
             is_pristine: AtomicBool::new(false),
             boots: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
+            has_task_ended: AtomicBool::new(false),
         })
     }
 

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_kit::blocking;
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 
 use super::Inner;
+use crate::container::RemoveOptions;
+use crate::container::instance::Container;
+use crate::container::operations;
 use crate::volume::{CopyUsage, VolumeStore};
 use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumesPruneReport};
 
@@ -90,14 +94,42 @@ impl Volumes {
         }
     }
 
-    /// Removes a volume with its data. With `force`, a missing volume is not an error.
+    /// Removes a volume with its data, and the containers of ended tasks that refer to it. With `force`, a missing
+    /// volume is not an error.
     ///
     /// # Errors
-    /// A container refers to the volume.
+    /// Another container refers to the volume.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
+        self.remove_ended_users(name).await?;
         let name = name.to_owned();
         self.blocking(move |inner| remove(inner, &name, force))
             .await
+    }
+
+    /// Removes the containers of ended tasks that refer to a volume, unless the volume has to stay anyway. Their other
+    /// volumes stay.
+    async fn remove_ended_users(&self, name: &str) -> Result<(), Failure> {
+        let mut ended = self.inner.containers.all();
+        ended.retain(|container| is_ended_user(container, name));
+        if ended.is_empty() {
+            return Ok(());
+        }
+
+        let ids = Vec::from_iter(ended.iter().map(|container| container.id.clone()));
+        let name = name.to_owned();
+        self.blocking(move |inner| inner.volumes.check_removal(&name, &ids))
+            .await?;
+
+        for container in ended {
+            let removal =
+                operations::remove::remove(&self.inner, &container, RemoveOptions::default());
+            match removal.await {
+                // The cluster may have deleted the task meanwhile.
+                Err(failure) if failure.kind != ErrorKind::NotFound => return Err(failure),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Removes volumes that no container refers to. Only anonymous volumes are removed, unless the
@@ -119,6 +151,13 @@ impl Volumes {
         })
         .await
     }
+}
+
+fn is_ended_user(container: &Container, volume: &str) -> bool {
+    let record = container.record();
+    container.has_task_ended.load(Ordering::Relaxed)
+        && !record.state.phase.is_running()
+        && record.mounts.iter().any(|mount| mount.volume == volume)
 }
 
 fn tell(inner: &Inner, action: &str, name: &str, driver: &str) {

@@ -11,7 +11,9 @@ use shoal_proto::error::Failure;
 use super::copies::Copies;
 use super::hidden::{Hidden, Kind};
 use super::usage::bytes_below;
-use super::{DATA, Inner, REPLACED, Record, VolumeStore, durable, failed, name, no_such_volume};
+use super::{
+    DATA, Inner, Known, REPLACED, Record, VolumeStore, durable, failed, name, no_such_volume,
+};
 
 const PRUNE_FILTERS: [&str; 4] = ["label", "label!", "all", "copies"];
 
@@ -48,6 +50,15 @@ impl Inner {
     }
 }
 
+fn check_not_moving(name: &str, volume: &Known) -> Result<(), Failure> {
+    if volume.sending.is_active() {
+        return Err(Failure::conflict(format!(
+            "remove {name}: volume is in use - it is moving to another node"
+        )));
+    }
+    Ok(())
+}
+
 impl Copies<'_> {
     pub(super) fn remove(&mut self, name: &str, force: bool) -> Result<(), Failure> {
         let inner = self.inner;
@@ -57,11 +68,7 @@ impl Copies<'_> {
             None => return Err(no_such_volume(name)),
         };
         inner.check_unused(name)?;
-        if volume.sending.is_active() {
-            return Err(Failure::conflict(format!(
-                "remove {name}: volume is in use - it is moving to another node"
-            )));
-        }
+        check_not_moving(name, &volume)?;
 
         // Somebody may have deleted the folder to free space.
         let exists = !matches!(inner.root.stat(OsStr::new(name)), Ok(None));
@@ -106,6 +113,16 @@ fn empty_report() -> VolumesPruneReport {
 }
 
 impl VolumeStore {
+    /// Fails if the removal of a volume would be refused even after the `leaving` containers are gone.
+    pub(crate) fn check_removal(&self, name: &str, leaving: &[String]) -> Result<(), Failure> {
+        self.inner.check_unused_without(name, leaving)?;
+        match self.inner.get(name) {
+            Ok(volume) => check_not_moving(name, &volume),
+            // The volume may belong to a plugin.
+            Err(_) => Ok(()),
+        }
+    }
+
     /// Removes local volumes that neither a container nor the cluster needs. Only anonymous volumes are removed, unless
     /// the filter `all=true` is given. As in dockerd, volumes that mount a file system stay: their removal
     /// frees no space, and the next container would get an empty local volume of the same name.

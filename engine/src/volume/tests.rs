@@ -177,6 +177,20 @@ fn wrong_requests_are_refused() {
 }
 
 #[test]
+fn a_removal_is_refused_in_advance_unless_all_users_leave() {
+    let fixture = Fixture::new();
+    fixture.store.create(request("used", &[])).unwrap();
+    fixture.store.set_users(Arc::new(Users(vec!["c1", "c2"])));
+    let leaving = ["c1", "c2"].map(str::to_owned);
+    let error = fixture
+        .store
+        .check_removal("used", &leaving[..1])
+        .unwrap_err();
+    assert_eq!(error.message, "remove used: volume is in use - [c2]");
+    fixture.store.check_removal("used", &leaving).unwrap();
+}
+
+#[test]
 fn what_containers_refer_to_stays() {
     let fixture = Fixture::new();
     for name in ["used", "free"] {

@@ -280,3 +280,38 @@ fn in_long_runs_a_cut_cable_and_killed_daemons_leave_one_whole_copy() -> anyhow:
     assert_eq!(inside(&lab, "db", SUMS)?, sums);
     lab.down()
 }
+
+#[test]
+fn the_removal_of_a_volume_takes_only_ended_tasks_along() -> anyhow::Result<()> {
+    let lab = Lab::up("volume-rm", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let flags = "--stop-signal KILL --mount source=old,target=/data";
+    let program = ["sh", "-c", "echo started; exec sleep 600"];
+    lab.service("m1", "db", flags, &program)?;
+    converged(&lab, "m1", "db", "1/1")?;
+    until_said(&lab, "service logs db", "started")?;
+    let first = lab.ok("m1", "ps -q")?;
+    lab.own_cli("m1", "volume rm old")?.refused()?;
+
+    let mount = "--mount-add source=new,target=/data";
+    shoal(
+        &lab,
+        &format!("service update --update-monitor 1ms {mount} db"),
+    )?;
+    lab.ok(
+        "m1",
+        &format!("create --name plain -v old:/data {NAME} true"),
+    )?;
+    lab.own_cli("m1", "volume rm old")?.refused()?;
+    contains(&lab.ok("m1", "ps -aq")?, &[first.as_str()])?;
+
+    lab.ok("m1", "rm plain")?;
+    until_said(&lab, "volume rm old", "old")?;
+    ensure!(!lab.ok("m1", "ps -aq")?.contains(&first));
+    until(30, "the log of the ended task is kept", || {
+        let lines = lab.ok("m1", "service logs --raw db")?;
+        ensure!(lines.matches("started").count() == 2, "{lines}");
+        Ok(())
+    })?;
+    lab.down()
+}
