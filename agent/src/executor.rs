@@ -182,6 +182,12 @@ pub trait Controller: Send + 'static {
     /// is lost, but fetches no image.
     fn restart(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 
+    /// Returns whether a person has stopped, killed or removed the container since its last start. A node without a
+    /// manager does not restart it then. Must not block.
+    fn is_halted(&mut self) -> bool {
+        false
+    }
+
     /// Returns whether other machines can reach data of the task: it mounts the volume of a plugin or a shared file
     /// system, or binds a writable folder of a network file system.
     fn shares_data(&mut self) -> impl Future<Output = bool> + Send {

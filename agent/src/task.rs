@@ -222,7 +222,7 @@ impl<C: Controller> Actor<C> {
         let is_rival = || {
             self.task.spec.container.writes_data() && self.run.is_some_and(|run| run.shares_data)
         };
-        self.life.restart = match is_alone && !is_rival() {
+        self.life.restart = match is_alone && !is_rival() && !self.controller.is_halted() {
             true => self.wanted.restart,
             false => RestartCondition::None,
         };

@@ -223,7 +223,15 @@ impl Containers {
     /// Stops the container: sends its stop signal, waits for its grace period, then sends SIGKILL.
     /// Returns a `NotModified` failure if the container is not running.
     pub async fn stop(&self, id: &str, options: StopOptions) -> Result<(), Failure> {
-        stop::stop(&self.inner, &self.inner.containers.find(id)?, &options).await
+        let container = self.inner.containers.find(id)?;
+        stop::stop(&self.inner, &container, &options, stop::Stopper::Person).await
+    }
+
+    /// As [`Self::stop`], for the executor. The container does not count as [halted](TaskContainer::is_halted).
+    pub async fn stop_task(&self, id: &str) -> Result<(), Failure> {
+        let container = self.inner.containers.find(id)?;
+        let options = StopOptions::default();
+        stop::stop(&self.inner, &container, &options, stop::Stopper::Executor).await
     }
 
     /// Sends a signal, given by name or number, to the container. `None` selects SIGKILL.
@@ -744,6 +752,7 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
         is_shortage: state.is_shortage,
         interrupted: state.interrupted,
         was_stopped: state.stopped_by_user,
+        is_halted: state.is_halted,
         error: state.error.clone(),
     })
 }

@@ -8,7 +8,8 @@
 //!
 //! While the node has no session, the end of a running task is *held*: the task stays `RUNNING`, and nothing is
 //! reported. If a session comes first, the end takes effect. Otherwise the same container starts again. An end that
-//! has taken effect is never taken back, because the managers may have heard of it.
+//! has taken effect is never taken back, because the managers may have heard of it. An end that a person has caused
+//! is not held: the person may be about to promote a copy of the task's data on another node.
 
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::cause::{Cause, UNHEALTHY};

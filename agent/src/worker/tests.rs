@@ -33,6 +33,7 @@ struct Pretended {
     crashes: watch::Sender<Option<End>>,
     restarts: Mutex<u32>,
     shares_data: Mutex<bool>,
+    is_halted: Mutex<bool>,
     /// Number of removals that fail before one succeeds.
     removal_failures: Mutex<u32>,
     /// Time that the preparation of a container takes.
@@ -99,6 +100,9 @@ impl Controller for PretendedController {
     async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
         *self.engine.restarts.lock() += 1;
         self.start().await
+    }
+    fn is_halted(&mut self) -> bool {
+        *self.engine.is_halted.lock()
     }
     async fn shares_data(&mut self) -> bool {
         *self.engine.shares_data.lock()

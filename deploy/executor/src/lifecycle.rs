@@ -41,11 +41,13 @@ pub fn start_agent(
     let entropy = start.options.entropy.clone();
     let networks = Arc::new(Networks::new(engine, &start, Arc::clone(&servers.proxy)));
     let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&start.identity)));
+    let inherited = engine.list_task_containers().into_iter();
     let shared = Shared {
         engine: engine.clone(),
         node_id: start.identity.node_id(),
         networks: Arc::clone(&networks),
         pulls: Arc::clone(&pulls),
+        inherited_tasks: inherited.map(|container| container.task).collect(),
     };
     let transfers = Transfers::new(
         engine.volumes().store(),

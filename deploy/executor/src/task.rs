@@ -14,6 +14,7 @@ mod predecessors;
 mod protection;
 pub(crate) mod whole_lines;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +22,7 @@ use shoal_agent::assignments::Dependencies;
 use shoal_agent::executor::{Controller, End, Exit, Observed};
 use shoal_engine::Engine;
 use shoal_engine::container::lifecycle::Phase;
-use shoal_engine::container::{
-    RemoveOptions, StateWatch, StopOptions, TaskContainer, WaitCondition,
-};
+use shoal_engine::container::{RemoveOptions, StateWatch, TaskContainer, WaitCondition};
 use shoal_engine::health::HealthStatus;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NodeId, TaskId};
@@ -52,6 +51,8 @@ pub(crate) struct Shared {
     pub(crate) node_id: NodeId,
     pub(crate) networks: Arc<Networks>,
     pub(crate) pulls: Arc<Pulls>,
+    /// The tasks that had a container when the agent started. A person may remove one before its task is assigned.
+    pub(crate) inherited_tasks: BTreeSet<TaskId>,
 }
 
 /// Runs an operation of the engine to its end, even if the caller is dropped. A stopping agent drops its busy
@@ -85,7 +86,7 @@ pub(crate) fn container_of(engine: &Engine, task: TaskId) -> Option<TaskContaine
 /// Removes the container of a task after its stop signal and its grace period.
 pub(crate) async fn stop_and_remove(engine: &Engine, id: &str) -> Result<(), Failure> {
     // If the stop fails, the removal kills the container.
-    drop(engine.containers().stop(id, StopOptions::default()).await);
+    drop(engine.containers().stop_task(id).await);
     remove(engine, id).await
 }
 
@@ -98,6 +99,8 @@ pub(crate) struct TaskController {
     id: String,
     /// Whether this process has created the container.
     is_fresh: bool,
+    /// Whether the container exists unless somebody else has removed it.
+    expects_container: bool,
     /// First process of the run that belongs to the task; 0 if none is known.
     pid: u32,
     ports: Vec<PortConfig>,
@@ -111,6 +114,7 @@ impl TaskController {
         shared.pulls.used.note(&task.spec.container.image);
         let claim = shared.pulls.claims.add(&task.spec.container);
         Self {
+            expects_container: shared.inherited_tasks.contains(&task.id),
             shared,
             task,
             dependencies,
@@ -131,6 +135,7 @@ impl TaskController {
             .engine
             .find_task_container(self.task.id, &self.task.name())?;
         self.id.clone_from(&found.id);
+        self.expects_container = true;
         Some(found)
     }
 
@@ -191,6 +196,7 @@ impl TaskController {
             .is_some_and(|found| found.phase == Phase::Created)
         {
             self.remove().await?;
+            self.expects_container = false;
         }
         self.prepare().await.map(drop)
     }
@@ -266,7 +272,7 @@ impl TaskController {
             return Ok(ContainerStatus::default());
         }
         let containers = self.shared.engine.containers();
-        match containers.stop(&self.id, StopOptions::default()).await {
+        match containers.stop_task(&self.id).await {
             Err(failure)
                 if !matches!(failure.kind, ErrorKind::NotModified | ErrorKind::NotFound) =>
             {
@@ -398,6 +404,13 @@ impl Controller for TaskController {
         self.is_fresh = false;
         self.has_told_delivery = false;
         self.start().await
+    }
+
+    fn is_halted(&mut self) -> bool {
+        match self.found() {
+            Some(found) => found.is_halted,
+            None => self.expects_container,
+        }
     }
 
     async fn shares_data(&mut self) -> bool {

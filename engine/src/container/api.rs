@@ -275,6 +275,8 @@ pub struct TaskContainer {
     pub interrupted: bool,
     /// Whether a user or the executor has asked the container to stop.
     pub was_stopped: bool,
+    /// Whether a person has stopped, killed or removed the container since its last start.
+    pub is_halted: bool,
     /// Reason why the container could not start; empty if there was no such failure.
     pub error: String,
 }

@@ -89,6 +89,10 @@ pub struct State {
     pub finished_at: Timestamp,
     /// Whether a user has asked the container to stop since its last start.
     pub stopped_by_user: bool,
+    /// Whether a person has stopped, killed or removed the container of a task since its last start. `stopped_by_user`
+    /// also counts the stops of the executor, and of a restart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_halted: bool,
     /// Whether the last run ended because the daemon stopped all containers, or the machine lost power.
     pub interrupted: bool,
     /// Whether the removal that has begun includes the anonymous volumes.
@@ -384,6 +388,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     next.oom_killed = false;
     next.is_shortage = false;
     next.stopped_by_user = false;
+    next.is_halted = false;
     next.interrupted = false;
     next.rejoins_network = false;
     next.error.clear();

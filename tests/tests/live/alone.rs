@@ -191,6 +191,35 @@ fn a_node_boots_what_is_safe_and_the_first_session_keeps_it() -> anyhow::Result<
 }
 
 #[test]
+fn a_task_that_a_person_has_stopped_waits_for_a_manager() -> anyhow::Result<()> {
+    let lab = Lab::up_with("halted", 1, 1, &SHUTS_DOWN)?;
+    lab.load_image(&["w1"])?;
+    let services = ["killed", "removed", "restarted", "stopped"];
+    for name in services {
+        let flags = "--init --constraint node.role==worker";
+        lab.service("m1", name, flags, &["sleep", "600"])?;
+    }
+    for name in services {
+        converged(&lab, "m1", name, "1/1")?;
+    }
+
+    lab.shoal(&["kill", "-9", "m1"])?.ok()?;
+    await_no_session(&lab, "w1")?;
+    for (command, name) in ["kill", "rm -f", "restart", "stop"]
+        .into_iter()
+        .zip(services)
+    {
+        lab.ok("w1", &format!("{command} {}", container_of(&lab, name)?))?;
+    }
+    reboot(&lab, "w1")?;
+    await_running(&lab, "w1", "restarted")?;
+
+    lab.shoal(&["start", "m1"])?.ok()?;
+    await_running(&lab, "w1", &services.join(" "))?;
+    lab.down()
+}
+
+#[test]
 fn a_shutdown_lets_open_requests_end() -> anyhow::Result<()> {
     let lab = Lab::up_with("leaves", 1, 1, &SHUTS_DOWN)?;
     lab.load_image(&["m1", "w1"])?;

@@ -112,6 +112,28 @@ async fn an_end_is_final_unless_the_restart_policy_would_replace_the_task() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_task_that_a_person_has_stopped_stays_stopped_and_cannot_boot() {
+    let bench = Bench::cut_off(|_| ()).await;
+    *bench.engine.is_halted.lock() = true;
+    let status = bench.end(exit(137), 1).await.expect("a status");
+    assert_eq!(status.state, TaskState::Failed);
+    assert!(!bench.worker.local.roster.lock().may_restart(ONE));
+
+    bench.status_after(600).await;
+    assert_eq!(*bench.engine.restarts.lock(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_during_the_pause_cancels_the_restart() {
+    let bench = Bench::cut_off(|_| ()).await;
+    assert_eq!(bench.end(exit(1), 2).await, None);
+    *bench.engine.is_halted.lock() = true;
+    let status = bench.status_after(600).await.expect("a status");
+    assert_eq!(status.state, TaskState::Failed);
+    assert_eq!(*bench.engine.restarts.lock(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_completed_task_cannot_boot_until_it_runs_again() {
     let bench = Bench::cut_off(|_| ()).await;
     let may_boot = || bench.worker.local.roster.lock().may_restart(ONE);

@@ -63,6 +63,7 @@ pub(crate) async fn remove(
             return Ok(());
         }
 
+        stop::halt(container).await;
         let shim = container.shim();
         // Record that the user stopped the container. Otherwise the next daemon would restart the
         // container if this daemon died before the removal.

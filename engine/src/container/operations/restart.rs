@@ -36,7 +36,7 @@ pub(crate) async fn restart(
     let _keeps_addresses = network::hold(inner, container);
 
     let stopping = restarts.turn.read().await;
-    unless_done(stop::stop(inner, container, options).await)?;
+    unless_done(stop::stop(inner, container, options, stop::Stopper::Restart).await)?;
     drop(stopping);
 
     let _starting = restarts.turn.write().await;

@@ -19,6 +19,27 @@ const AFTER_KILL: Duration = Duration::from_secs(10);
 /// Time in which the daemon learns of an exit that has made a signal fail.
 const EXIT_NOTICE: Duration = Duration::from_secs(2);
 
+/// The origin of a stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stopper {
+    /// A client that wants the container to stay stopped.
+    Person,
+    Restart,
+    Executor,
+}
+
+/// Records that a person wants the container of a task to stay stopped. The container may have exited already, and wait
+/// for its restart by a node without a manager.
+pub(super) async fn halt(container: &Arc<Container>) {
+    let is_news = {
+        let mut record = container.record();
+        record.internal.task.is_some() && !std::mem::replace(&mut record.state.is_halted, true)
+    };
+    if is_news {
+        container.store().await;
+    }
+}
+
 /// Stops a container: sends its stop signal, and SIGKILL after the grace period. Fails with
 /// `NotModified` if the container does not run.
 #[tracing::instrument(level = "debug", skip_all, fields(container = %container.id))]
@@ -26,6 +47,7 @@ pub(crate) async fn stop(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     options: &StopOptions,
+    stopper: Stopper,
 ) -> Result<(), Failure> {
     let config = container.record().config.clone();
     let asked = options.signal.as_deref().filter(|text| !text.is_empty());
@@ -34,7 +56,11 @@ pub(crate) async fn stop(
     let grace_s = options.timeout_s.or(config.stop_timeout).unwrap_or(GRACE_S);
 
     container.boots.store(false, Ordering::Relaxed);
-    if cancel_late_start(container, grace_s).await {
+    let is_cancelled = cancel_late_start(container, grace_s).await;
+    if stopper == Stopper::Person {
+        halt(container).await;
+    }
+    if is_cancelled {
         return Ok(());
     }
     let Some(shim) = ask_to_stop(inner, container).await? else {
@@ -220,6 +246,7 @@ pub(crate) async fn kill(
     if number != signal::KILL {
         wait::for_start(container).await;
     } else if cancel_late_start(container, 0).await {
+        halt(container).await;
         return Ok(());
     }
     let ends = number == signal::KILL || number == stop_signal;
@@ -233,6 +260,7 @@ pub(crate) async fn kill(
 
     let shim = container.running_shim().map_err(not_running)?;
     if ends {
+        halt(container).await;
         // As in dockerd, the restart policy does not restart a container that a user kills.
         ask_to_stop(inner, container).await.map_err(not_running)?;
     }
