@@ -41,11 +41,13 @@ pub fn start_agent(
     let entropy = start.options.entropy.clone();
     let networks = Arc::new(Networks::new(engine, &start, Arc::clone(&servers.proxy)));
     let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&start.identity)));
+    let inherited = engine.list_task_containers().into_iter();
     let shared = Shared {
         engine: engine.clone(),
         node_id: start.identity.node_id(),
         networks: Arc::clone(&networks),
         pulls: Arc::clone(&pulls),
+        inherited_tasks: inherited.map(|container| container.task).collect(),
     };
     let transfers = Transfers::new(
         engine.volumes().store(),
@@ -90,8 +92,8 @@ pub fn start_agent(
     }
     let examining = checkup::run(engine.clone(), findings);
     tracker.spawn(stop.clone().run_until_cancelled_owned(examining));
-    let sweeping = logs::run(engine.clone(), handle.clone());
-    tracker.spawn(stop.clone().run_until_cancelled_owned(sweeping));
+    let forgetting = logs::keep_forgetting(engine.clone(), handle.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(forgetting));
     tracker.spawn(image_port::run(
         start.listen_ip,
         start.identity,
