@@ -94,6 +94,10 @@ flaws! {
     RevivedTask,
     /// A node that boots alone starts a task whose volume has a standby copy.
     BootsBesideStandby,
+    /// The managers ignore the unnamed volumes and the binds that nodes find.
+    ForgottenData,
+    /// A start-first update starts the new task beside the old one, although both write the same data.
+    SecondWriter,
 }
 
 impl Flaw {

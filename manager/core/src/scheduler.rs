@@ -18,7 +18,7 @@
 //! Unlike in Swarm, a rejection counts at once among nodes with equally many tasks of the service,
 //! because its cause usually lies in the node. A crash does not.
 //!
-//! A slot with local volumes skips this order and returns to its [`home`].
+//! A slot with data skips this order and returns to its [`home`].
 //!
 //! A node with disk [`pressure`] gets no new slots.
 
@@ -46,7 +46,7 @@ use shoal_proto::time::Timestamp;
 
 use crate::slot::direction::order;
 use crate::slot::tasks_in;
-use crate::slot::wait::awaited_writer;
+use crate::slot::wait::{awaited_data, awaited_writer};
 use crate::slot::{holds_host_port, outgoing, predecessor};
 use crate::store::Store;
 use crate::store::change::Standby;
@@ -138,7 +138,9 @@ fn place_group(
     let refusal = crate::cluster::privileges::check_task(&first.spec, &draft.store)
         .err()
         .map(|failure| failure.message);
-    let refusal = refusal.or_else(|| awaited_restore(&draft.store, first));
+    let refusal = refusal
+        .or_else(|| awaited_restore(&draft.store, first))
+        .or_else(|| awaited_data(&draft.store, first));
     if let Some(reason) = refusal.or_else(|| awaited_writer(&draft.store, first)) {
         for task in tasks {
             explain_to(draft, task, &reason);
@@ -263,7 +265,7 @@ fn node_of_predecessor(
     // With start-first, a prepared task will run beside a serving predecessor, unless it can get its host port only
     // from that one. A stopping task will free the port on another node.
     let service = store.service(task.service_id);
-    let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
+    let starts_first = service.is_some_and(|one| order(store, one) == UpdateOrder::StartFirst);
     let frees_port = |other: &Arc<Task>| {
         let node = store.node_of(other).filter(|_| !other.is_runnable());
         !other.status.state.is_terminal() && node.is_some_and(|node| node.status.is_responsive())

@@ -66,7 +66,7 @@ pub use log::Event;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
 pub(crate) use stacks::{payloads, stack_name};
 pub use volumes::Ties;
-pub(crate) use volumes::{attracts, handed_over, nodes_of, shares_volume};
+pub(crate) use volumes::{Data, Place, attracts, handed_over, nodes_of, shares_volume};
 
 #[cfg(test)]
 pub(crate) use tests::check_indexes;

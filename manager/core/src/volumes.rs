@@ -1,4 +1,4 @@
-//! The cluster's knowledge of named volumes: the reports of nodes, the orders to them, and the decisions of users.
+//! The cluster's knowledge of volumes and binds: the reports of nodes, the orders to them, and the decisions of users.
 //!
 //! The store keeps the users of each volume, and tells which volumes tie a task (`store/volumes.rs`).
 //!
@@ -15,6 +15,7 @@ pub(crate) mod sharers;
 pub(crate) mod slots;
 mod state;
 mod wait;
+pub mod writers;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{OtherCopy, Volume};
@@ -23,7 +24,7 @@ pub(crate) use self::record::{record, records};
 pub use self::state::{State, services, state};
 pub(crate) use self::state::{explain_left, is_displaced, left_by};
 pub use self::wait::{Reason, Wait, wait_of};
-pub(crate) use self::wait::{awaited_restore, wait_for};
+pub(crate) use self::wait::{UNBIND, awaited_restore, wait_for};
 use crate::store::{Store, handed_over};
 
 /// Returns a volume after its move, when the target has a verified copy.

@@ -91,6 +91,11 @@ impl Volume {
         !self.is_of_plugin && self.kind != VolumeKind::Bind
     }
 
+    /// Returns whether backups and standby copies are meant to have the volume.
+    pub fn can_be_saved(&self) -> bool {
+        self.storage != Storage::Shared && self.kind != VolumeKind::Bind
+    }
+
     /// Returns the words for the volume in a message, such as `the volume rows`.
     pub fn title(&self) -> String {
         let name = &self.name;

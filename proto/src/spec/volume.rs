@@ -185,6 +185,11 @@ impl ServiceSpec {
             && self.volume_affinity != Some(VolumeAffinity::None)
     }
 
+    pub fn writes_volume(&self, name: &str) -> bool {
+        let mut written = self.task.container.local_volumes();
+        written.any(|mount| mount.source == name)
+    }
+
     pub fn writes_together(&self) -> bool {
         self.volume_share == Some(VolumeShare::Together)
     }

@@ -15,11 +15,10 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{
     Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Usage, Volume,
-    VolumeUser,
+    VolumeKind, VolumeUser,
 };
 use shoal_proto::spec::{LOGIN_LABEL, NodeRole, NodeSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
-use shoal_proto::volume::Storage;
 
 use crate::store::Store;
 use crate::store::change::{Change, Expect, NodePatch, Object};
@@ -133,7 +132,8 @@ pub fn plan(
 fn as_awaited(store: &Store, volume: &Volume) -> Option<Change> {
     let waits = |(service, user): (&Arc<Service>, &VolumeUser)| {
         let spec = &service.spec;
-        let is_tied = store.volume_affinity(spec) != VolumeAffinity::None;
+        let is_tied =
+            volume.kind == VolumeKind::Named && store.volume_affinity(spec) != VolumeAffinity::None;
         let is_saved = spec.backup.target.is_some();
         match user.usage {
             Usage::Using => is_tied || is_saved,
@@ -141,7 +141,7 @@ fn as_awaited(store: &Store, volume: &Volume) -> Option<Change> {
             Usage::Arriving | Usage::Unmounted | Usage::Left => false,
         }
     };
-    let is_awaited = volume.storage != Storage::Shared && store.slots_of_volume(volume).any(waits);
+    let is_awaited = volume.can_be_saved() && store.slots_of_volume(volume).any(waits);
     is_awaited.then(|| {
         Change::put(Volume {
             awaits_restore: true,

@@ -16,7 +16,7 @@ use shoal_proto::time::Timestamp;
 
 use super::Planned;
 use super::service::new_service;
-use crate::services::job;
+use crate::services::{job, validate};
 use crate::slot::restart::should_restart;
 use crate::store::Store;
 use crate::store::change::{Change, NewTask};
@@ -28,7 +28,9 @@ pub(super) fn service(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
+    validate::imported_service(spec, store)?;
     let (mut service, reply) = new_service(store, spec, ids, now)?;
+    service.inherited = store.inheritance(&service);
     if service.spec.mode.is_job() {
         job::mark_imported(&mut service);
     }

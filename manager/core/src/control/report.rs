@@ -9,13 +9,17 @@ use std::net::IpAddr;
 use shoal_proto::control::Report;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::cause::Cause;
-use shoal_proto::object::{NodeState, NodeStatus, TaskState, TaskStatus};
+use shoal_proto::object::{NodeState, NodeStatus, Task, TaskState, TaskStatus};
+use shoal_proto::spec::Mount;
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::{Found, FoundKind, MAX_FOUND};
 
 use super::outage::Outage;
 use super::{Planned, Reply};
 use crate::store::change::{Change, Expect, NodePatch, TaskPatch};
 use crate::store::{Store, listening};
+
+const LONGEST_PATH: usize = 4096;
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
     let mut outage = None;
@@ -174,6 +178,7 @@ fn task_status(
         Some(_) => now,
     };
     status.keep_restarts(&task.status);
+    status.found = findings(task, &status);
     if listening::is_only_news(&task.status, &status) {
         status = store.listening_status(task)?;
     }
@@ -189,6 +194,26 @@ fn task_status(
         id,
         patch: Box::new(patch),
     })
+}
+
+/// Returns the stored findings of a task with the new ones that its spec allows. The name of an unnamed volume is random.
+fn findings(task: &Task, status: &TaskStatus) -> Box<[Found]> {
+    let known = &task.status.found;
+    let is_plausible = |found: &&Found| {
+        let mut mounts = task.spec.container.mounts.iter();
+        let fits = match found.kind {
+            FoundKind::Unnamed | FoundKind::Renewed => {
+                found.source.len() == 64 && found.source.bytes().all(|one| one.is_ascii_hexdigit())
+            }
+            FoundKind::Bind | FoundKind::SharedBind => {
+                found.source.starts_with('/') && mounts.any(Mount::is_written_bind)
+            }
+        };
+        let is_path = |text: &str| text.len() <= LONGEST_PATH && !text.contains(char::is_control);
+        fits && is_path(&found.source) && is_path(&found.target) && !known.contains(found)
+    };
+    let all = known.iter().chain(status.found.iter().filter(is_plausible));
+    all.take(MAX_FOUND).cloned().collect()
 }
 
 /// Returns since when the node has been in `state`.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET};
-use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
+use shoal_proto::extension::{Extended, misplaced};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::object::Service;
-use shoal_proto::spec::{MountKind, ServiceMode, ServiceSpec, UpdateOrder, VolumeAffinity};
+use shoal_proto::spec::{ServiceSpec, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
@@ -20,6 +20,7 @@ use crate::store::change::Change;
 use crate::store::constraint::{platform_fits, platform_names};
 use crate::store::newer::specs;
 use crate::store::{Store, host_ports};
+use crate::volumes::writers;
 
 /// Returns the spec as the cluster stores it, and the warnings for the user.
 pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
@@ -28,7 +29,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     warnings.extend(crate::volumes::sharers::parting_warnings(store, spec));
     warnings.extend(macvlan_warning(store, spec));
     warnings.extend(platform_warning(store, spec));
-    warnings.extend(overlap_warning(spec).or_else(|| second_writer_warning(spec)));
+    warnings.extend(writers::order_warning(store, spec).or_else(|| overlap_warning(spec)));
     if spec.autoscale.target.is_some() && spec.autoscale.bounds.is_none() {
         warnings.push(format!(
             "{AUTOSCALE_TARGET} has no effect without {AUTOSCALE}"
@@ -58,68 +59,15 @@ fn macvlan_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Returns a warning if the old task of a slot would keep the new one from its port or its volumes.
+/// Returns a warning if the old task of a slot would keep the new one from its port.
 fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
     let starts_first = spec.update.as_ref()?.order == UpdateOrder::StartFirst;
-    if let Some((protocol, port)) = host_ports(&spec.endpoint.ports)
-        .next()
-        .filter(|_| starts_first)
-    {
-        return Some(format!(
-            "two tasks cannot share the host port {port}/{}, so a start-first update is stop-first \
-             where the new task runs on the node of the old one",
-            protocol.into_str()
-        ));
-    }
-
-    let is_exclusive = spec.task.placement.max_replicas == 1;
-    (starts_first && is_exclusive && spec.follows_volumes()).then(|| {
-        format!(
-            "start-first updates cannot finish, because the node with a task's volumes has no room \
-             for a second task: use the order stop-first, or the label {VOLUME_AFFINITY}=none"
-        )
-    })
-}
-
-/// Returns a warning if a program that has its volume for itself would meet its successor there.
-fn second_writer_warning(spec: &ServiceSpec) -> Option<String> {
-    let mut configs = [("update", &spec.update), ("rollback", &spec.rollback)].into_iter();
-    let (change, _) = configs.find(|(_, config)| {
-        config
-            .as_ref()
-            .is_some_and(|one| one.order == UpdateOrder::StartFirst)
-    })?;
-
-    let is_alone = matches!(
-        spec.mode,
-        ServiceMode::Replicated { replicas: 0 | 1 } | ServiceMode::Global
-    );
-    let mounts = spec.task.container.mounts.iter();
-    let volume = mounts
-        .filter(|mount| mount.kind == MountKind::Volume && !mount.read_only)
-        .map(|mount| &mount.source)
-        .find(|name| {
-            name.contains(".Task.Slot") || is_alone && !name.is_empty() && !name.contains(".Task.")
-        })?;
+    let (protocol, port) = host_ports(&spec.endpoint.ports).find(|_| starts_first)?;
     Some(format!(
-        "with start-first, two tasks write to the volume {volume} during each {change}, which can destroy a \
-         database: use --{change}-order stop-first (deploy.{change}_config.order in a stack file)"
+        "two tasks cannot share the host port {port}/{}, so a start-first update is stop-first \
+         where the new task runs on the node of the old one",
+        protocol.into_str()
     ))
-}
-
-/// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
-pub(super) fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let is_default = spec.volume_affinity.is_none();
-    // Only the nodes know whether the data of a plugin follows its task.
-    let has_plugin = spec.task.container.volume_plugins().next().is_some();
-    let may_leave =
-        spec.follows_volumes() && store.volume_affinity(spec) == VolumeAffinity::Preferred;
-    (is_default && !has_plugin && may_leave).then(|| {
-        format!(
-            "if its node is lost, a task moves without the data in its volumes: for a \
-             database, use --volume-affinity follow (label {VOLUME_AFFINITY}=follow)"
-        )
-    })
 }
 
 /// Returns a warning if no node has a platform of the image.
@@ -169,23 +117,23 @@ pub(super) fn create(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
+    validate::service(spec, store)?;
     let (service, reply) = new_service(store, spec, ids, now)?;
     Ok(one(Change::create(service), reply))
 }
 
+/// The caller has validated the spec.
 pub(super) fn new_service(
     store: &Store,
     spec: &ServiceSpec,
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<(Service, Reply), Failure> {
-    validate::service(spec, store)?;
     if store.service_by_name(&spec.name).is_some() {
         return Err(name_conflict("service", &spec.name));
     }
 
-    let (spec, mut warnings) = storable(store, spec);
-    warnings.extend(volume_advice(store, &spec));
+    let (spec, warnings) = storable(store, spec);
     let id = ServiceId::generate(ids);
     let service = revision::first(store, id, spec, now);
     Ok((service, Reply::Service(id, warnings)))

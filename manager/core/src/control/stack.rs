@@ -149,10 +149,7 @@ fn add_service_warnings(begun: &mut Begun) {
         let Some(found) = store.service_by_name(name).filter(|_| is_touched) else {
             continue;
         };
-        let (_, mut warnings) = service::storable(store, &found.spec);
-        if *action == Action::Create {
-            warnings.extend(service::volume_advice(store, &found.spec));
-        }
+        let (_, warnings) = service::storable(store, &found.spec);
         let named = warnings
             .iter()
             .map(|text| format!("service {name}: {text}"));

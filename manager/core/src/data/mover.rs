@@ -29,7 +29,7 @@ use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
-use crate::volumes::moves::{Group, Member, Unplaced, awaits_move};
+use crate::volumes::moves::{Group, Member, Unplaced, awaits_move, is_drained};
 
 /// Half of the time that an update gives a task for finding a node.
 const RENEWAL: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ pub(crate) fn reconcile(
     let unplaced = Unplaced::of(store);
     let groups = nodes
         .iter()
-        .flat_map(|node| Group::all_on(store, *node, &unplaced));
+        .flat_map(|node| Group::all_on(store, *node, &unplaced, is_drained(store, *node)));
     let mut groups = Vec::from_iter(groups.map(|group| (need::of(store, &group), group)));
     groups.retain(|(need, group)| {
         need.is_some() || group.moving().is_some() || group.setback().is_some()

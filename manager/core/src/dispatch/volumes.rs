@@ -49,7 +49,8 @@ pub(super) fn changed(
 /// Adds the volumes that a changed service may have begun or ceased to need.
 fn add_needed(old: &Store, new: &Store, service: &Service, ids: &mut BTreeSet<VolumeId>) {
     let name = &service.spec.name;
-    if old.service_by_name(name).is_some() != new.service_by_name(name).is_some() {
+    let is_stopped = |store: &Store| Some(store.service_by_name(name)?.spec.mode.is_stopped());
+    if is_stopped(old) != is_stopped(new) {
         ids.extend(new.volumes_of_service(name).map(|volume| volume.id));
     }
     for mount in &service.spec.task.container.mounts {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::StackId;
-use shoal_proto::object::{Network, Node, Service, Task, TaskState, Volume};
+use shoal_proto::object::{Network, Node, Service, Slot, Task, TaskState, Volume, VolumeKind};
 use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
 
 use super::Dirty;
@@ -16,7 +16,7 @@ use crate::slot::wait::is_unplaced;
 use crate::store::change::{Object, ObjectKey};
 use crate::store::plan::{Due, SlotKey};
 use crate::store::{Event, Store, host_ports, stack_name};
-use crate::volumes::moves::{is_drained, may_be_tied};
+use crate::volumes::moves::is_drained;
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
@@ -216,6 +216,22 @@ impl Dirty {
     fn volume(&mut self, store: &Store, volume: &Volume) {
         self.capacity = true;
         self.sources.insert(volume.node);
+        // New data changes the order of an update or a move, and may be missing in a prepared task.
+        if volume.kind != VolumeKind::Named {
+            for (service, user) in store.slots_of_volume(volume) {
+                let slot = match user.slot {
+                    0 => Slot::OnNode(volume.node),
+                    number => Slot::Numbered(number),
+                };
+                self.slots.insert(SlotKey {
+                    service: service.id,
+                    slot,
+                });
+                if update::is_running(service) {
+                    self.services.insert(service.id);
+                }
+            }
+        }
         if volume.moving.is_some()
             || volume.move_failure.is_some()
             || is_drained(store, volume.node)
@@ -225,7 +241,7 @@ impl Dirty {
     }
 
     fn task(&mut self, store: &Store, before: Option<&Task>, after: &Task) {
-        if may_be_tied(after) {
+        if store.may_be_tied(after) {
             self.sources
                 .extend(store.ties(after).volumes.iter().map(|volume| volume.node));
         }

@@ -10,7 +10,7 @@ use shoal_proto::spec::{Mount, MountKind, NodeRole, RestartCondition, is_shared_
 use crate::network::encryption::is_encrypted;
 use crate::network::routes::serves;
 use crate::slot::restraint::{of_volumes, restraint};
-use crate::store::Store;
+use crate::store::{Place, Store};
 
 /// Returns the obstacles by the names of their services. Leaves out the tasks that stay down by a user's choice, and so
 /// returns none if the cluster does not boot alone.
@@ -84,7 +84,7 @@ impl<'a> Site<'a> {
                     .then_some(Obstacle::RouteKeys),
             );
             found.extend(needs_tunnel.then_some(Obstacle::EncryptedNetwork));
-            found.extend(match has_shared_volume(task) {
+            found.extend(match has_shared_volume(self.store, task) {
                 true => Some(Obstacle::SharedVolume),
                 false => of_volumes(self.store, task),
             });
@@ -112,14 +112,16 @@ impl<'a> Site<'a> {
     }
 }
 
-fn has_shared_volume(task: &Task) -> bool {
+fn has_shared_volume(store: &Store, task: &Task) -> bool {
     let is_shared = |mount: &Mount| {
         let kind = mount.volume_options.get("type");
         mount.kind == MountKind::Volume && kind.is_some_and(|kind| is_shared_file_system(kind))
     };
     let container = &task.spec.container;
-    container.volume_plugins().next().is_some()
+    let mut data = store.data_of_task(task);
+    // A node does not boot a reader of such a volume either.
+    data.any(|data| data.place == Place::Shared)
+        || container.volume_plugins().next().is_some()
         || container.mounts.iter().any(is_shared)
-        || task.status.has_shared_volumes
         || !task.status.shared_mounts.is_empty()
 }

@@ -19,7 +19,7 @@ use crate::volumes::sharers::{connected, shared_names};
 pub(super) struct Gathering {
     /// The best node comes last.
     nodes: Vec<NodeId>,
-    /// For single replicas and jobs: the group's needs, with the constraints of all sharers.
+    /// For tasks that use one volume: the group's needs, with the constraints of all sharers.
     common: Option<Needs>,
 }
 
@@ -29,7 +29,7 @@ impl Gathering {
             return None;
         }
         let spec = &store.service(task.service_id)?.spec;
-        if !spec.is_single() {
+        if !spec.is_single() && shared_names(store, spec).next().is_none() {
             return Some(Self {
                 nodes: spare_nodes(store, task),
                 common: None,
@@ -79,7 +79,7 @@ impl Gathering {
 /// Returns the nodes with volumes of services that will share the task's node. A volume that was made for a task that
 /// never started counts, too, because a user may have filled it since.
 fn nodes_of_sharers(store: &Store, sharers: &[&ServiceSpec]) -> Vec<NodeId> {
-    let names = sharers.iter().flat_map(|spec| shared_names(spec));
+    let names = sharers.iter().flat_map(|spec| shared_names(store, spec));
     let counts = |volume: &&Arc<Volume>| {
         let exists = volume.origin != Origin::New || !volume.users.is_empty();
         exists

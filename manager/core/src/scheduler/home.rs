@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Task, TaskState, Volume};
+use shoal_proto::object::{Task, TaskState, Usage, Volume, VolumeKind};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Storage;
 
 use super::moving::{self, Verdict};
 use super::node::{Cluster, Needs};
@@ -21,7 +22,7 @@ use crate::store::Store;
 use crate::store::change::Change;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
-use crate::volumes::{Reason, points, wait_for};
+use crate::volumes::{Reason, UNBIND, points, wait_for};
 
 /// Time for which a slot with the affinity `Preferred` waits for a node that is down. A reboot takes less.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(120);
@@ -39,9 +40,7 @@ struct Destination {
 
 impl Destination {
     fn of(store: &Store, task: &Task) -> Option<Self> {
-        task.spec.container.named_volumes().next()?;
-
-        let ties = store.ties(task);
+        let ties = store.may_be_tied(task).then(|| store.ties(task))?;
         let wait = wait_for(store, task, &ties);
         let volume = wait
             .as_ref()
@@ -54,9 +53,13 @@ impl Destination {
                 [] => format!("its data on {}", volume.node_name),
                 _ => format!("its data in the volume {name}"),
             },
-            affinity: ties.affinity,
+            affinity: match Reason::of_absence(store, volume.node) {
+                Some(_) => ties.after_loss,
+                None => ties.affinity,
+            },
             cure: match &wait {
                 Some(wait) => wait.cure(store),
+                None if volume.kind == VolumeKind::Bind => format!("mend that, {UNBIND}"),
                 None => format!("mend that, or run `shoal volume move {name} NODE`"),
             },
             obstacle: wait.map(|wait| wait.reason),
@@ -94,7 +97,7 @@ pub(super) fn claims(
 ) -> bool {
     let found = Destination::of(&draft.store, task);
     let Some(mut home) = found.filter(|_| !Flaw::ForgottenVolumes.is_planted()) else {
-        return false;
+        return returns(draft, cluster, needs, task);
     };
     let mut unconstrained = None;
     match moving::judge(&draft.store, task, home.obstacle.as_ref(), draft.now) {
@@ -139,7 +142,7 @@ pub(super) fn claims(
             };
             match cluster.returning_to(index, |cluster| place(draft, cluster, index, needs, task)) {
                 Ok(()) => return true,
-                Err(why) => format!("it follows the job's other tasks, but {why}"),
+                Err(why) => format!("it follows the service's other tasks, but {why}"),
             }
         }
         (Some(_), Some(volume)) => match failover(&draft.store, &volume, draft.now) {
@@ -159,10 +162,33 @@ pub(super) fn claims(
     true
 }
 
-/// The tasks of a job share their volumes. If several leave at once, the first one chooses the node for all.
+/// Places a free task where its slot has had data, if it fits there. A rollback then finds a renewed volume, a bind finds
+/// its renamed folder, and a machine that has joined again gets its tasks back.
+fn returns(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task: &Arc<Task>) -> bool {
+    let store = &draft.store;
+    let former = store.found_of(task).into_iter().filter(|(volume, usage)| {
+        *usage != Usage::Left
+            && volume.storage != Storage::Shared
+            && store.affinity_of_task(task) != VolumeAffinity::None
+    });
+    let nodes = former.filter_map(|(volume, _)| {
+        let mut all = store.nodes().map(|node| node.id);
+        let namesake = || all.find(|id| store.node_name(*id) == *volume.node_name);
+        let node = store.node(volume.node).map(|node| node.id);
+        cluster.index_of(node.or_else(namesake)?)
+    });
+    let found = Vec::from_iter(nodes)
+        .into_iter()
+        .find(|index| cluster.accepts(*index, needs));
+    found
+        .inspect(|index| assign(draft, task, cluster.take(*index, needs)))
+        .is_some()
+}
+
+/// The tasks of a job, and those with `together`, share their volumes. If several leave at once, the first one chooses the node for all.
 fn node_of_sibling(store: &Store, cluster: &Cluster, task: &Task, home: NodeId) -> Option<usize> {
     let spec = &store.service(task.service_id)?.spec;
-    if !spec.mode.is_job() || !spec.is_single() {
+    if !(spec.mode.is_job() || spec.writes_together()) || !spec.is_single() {
         return None;
     }
     store.tasks_of_service(task.service_id).find_map(|other| {

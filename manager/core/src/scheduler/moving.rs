@@ -10,7 +10,7 @@ use crate::store::Store;
 use crate::store::constraint::all_match;
 use crate::volumes::Reason;
 use crate::volumes::moves::{
-    describe, holds_tasks, is_drained, is_time_up, keeps_volumes, may_be_tied, setback,
+    describe, holds_tasks, is_drained, is_time_up, keeps_volumes, setback,
 };
 
 pub(super) enum Verdict {
@@ -29,7 +29,7 @@ pub(super) fn judge(
 ) -> Option<Verdict> {
     let service = store
         .service(task.service_id)
-        .filter(|_| may_be_tied(task))?;
+        .filter(|_| store.may_be_tied(task))?;
     let ties = store.ties(task);
     let volumes = &ties.volumes[..];
     if let Some(volume) = volumes
@@ -47,7 +47,7 @@ pub(super) fn judge(
         Reason::Constraints => !all_match(&service.spec.task.placement.constraints, node),
         _ => false,
     };
-    if !has_to_move || !holds_tasks(store, volumes, ties.affinity) {
+    if !has_to_move || !holds_tasks(store, volumes, ties.affinity, ties.is_one_of_several) {
         return None;
     }
     if keeps_volumes(store, node.id) {

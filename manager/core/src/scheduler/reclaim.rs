@@ -63,6 +63,7 @@ fn holds_data(store: &Store, task: &Task) -> bool {
     let service = store.service(task.service_id);
     let is_removed = service.is_none_or(|service| service.pending_delete);
     store.tie_of(task) >= Some(VolumeAffinity::Follow)
+        || store.unreleased_share(task).is_some()
         || is_removed && task.spec.container.writes_data()
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Service, Task};
-use shoal_proto::spec::{Availability, Mount, MountKind, ServiceMode};
+use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::time::Timestamp;
 
 use crate::scheduler::{self, Vacancy};
@@ -39,19 +39,18 @@ impl Crowding {
     }
 }
 
-/// Returns the node that has all tasks of a service with several replicas and no data. Reads only an index.
+/// Returns the node that has all tasks of a service with several replicas and no data.
 pub(crate) fn shared_node(store: &Store, service: &Service) -> Option<NodeId> {
     let has_several =
         matches!(service.spec.mode, ServiceMode::Replicated { replicas } if replicas > 1);
-    let mounts = &service.spec.task.container.mounts;
-    if !has_several || service.pending_delete || mounts.iter().any(is_data) {
+    if !has_several || service.pending_delete {
         return None;
     }
 
     let placement = store.placement_of(service.id);
     let mut used = placement.filter(|(_, count)| count.active > 0);
     let (node, count) = used.next()?;
-    (count.active > 1 && used.next().is_none()).then_some(node)
+    (count.active > 1 && used.next().is_none() && !has_data(store, service, node)).then_some(node)
 }
 
 /// Returns the running task in the highest slot.
@@ -63,10 +62,8 @@ pub(crate) fn replica<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc
 }
 
 /// Shared storage counts, too, because the old and the new task of a slot would write to it together.
-fn is_data(mount: &Mount) -> bool {
-    match mount.kind {
-        MountKind::Volume => true,
-        MountKind::Bind => !mount.read_only,
-        MountKind::Tmpfs => false,
-    }
+fn has_data(store: &Store, service: &Service, node: NodeId) -> bool {
+    let mut tasks = store.tasks_of_service_on(service.id, node);
+    store.data_of_service(&service.spec).next().is_some()
+        || tasks.any(|task| store.tie_of(task).is_some() || store.may_hide_data(task))
 }

@@ -20,7 +20,7 @@ use shoal_proto::spec::ServiceMode;
 use self::step::{Facts, Rules, Step, is_out};
 use crate::services::rollout::{self, rebalance};
 use crate::services::update;
-use crate::slot::restart::{hand_over, restart};
+use crate::slot::restart::{hand_over, prepare_again, restart};
 use crate::slot::{
     Freshness, Origin, SlotView, Slots, fill, is_filled, newest, reaper, returning, tasks_in,
 };
@@ -206,6 +206,7 @@ impl Keeper {
                 }
                 return;
             }
+            Some(Step::PrepareAgain(task)) => return prepare_again(draft, &self.service, task),
             Some(Step::Wait(due, at)) => draft.wake(due, at),
             None => {}
         }

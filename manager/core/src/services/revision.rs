@@ -305,6 +305,10 @@ fn finish(store: &Store, old: &Service, mut new: Service, now: Timestamp) -> Ser
     if new.spec.rebalances && !old.spec.rebalances {
         new.rebalance = Some(Rebalance::started(store.version()));
     }
+    let has_new_affinity = new.spec.volume_affinity != old.spec.volume_affinity;
+    let ends_copies = old.spec.backup.copies > 0 && new.spec.backup.copies == 0;
+    new.inherited.leaves_shares &= !has_new_affinity;
+    new.inherited.promotes_standby &= !has_new_affinity && !ends_copies;
     job::accept_spec(Some(old), &mut new, now);
     new
 }

@@ -20,6 +20,7 @@ use shoal_proto::object::{Service, TaskState};
 
 use crate::services::update::{self, SlotState};
 use crate::slot::Slots;
+use crate::slot::direction::order;
 use crate::slot::drain;
 use crate::store::Store;
 use crate::store::draft::Draft;
@@ -68,7 +69,7 @@ fn replace_tasks(
     states: &[SlotState<'_>],
     budget: &mut Budget,
 ) {
-    let order = update::config(service).order;
+    let order = order(&draft.store, service);
     let (urgent, others): (Vec<_>, Vec<_>) = update::queue(draft, service, states)
         .into_iter()
         .partition(|state| {

@@ -22,7 +22,7 @@ use shoal_proto::spec::{ClusterSpec, ConfigSpec, NodeSpec, SecretSpec};
 use crate::store::Store;
 
 pub use network::{added_subnet, awaits_removal, network, network_removal};
-pub use service::{service, service_update, service_warnings};
+pub use service::{imported_service, service, service_update, service_warnings};
 pub(crate) use web_ports::{check_dashboard, check_route_nodes};
 
 /// Largest spec in bytes, as in Swarm: it has to fit into a log entry.

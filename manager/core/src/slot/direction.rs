@@ -1,10 +1,12 @@
 //! Tells whether a service is going forward, going back or waiting, and in which order its slots replace tasks.
 
-use crate::network::allocator::needs_mesh;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::object::rollout::Hold;
 use shoal_proto::object::{Service, UpdateState};
 use shoal_proto::spec::{ServiceSpec, UpdateConfig, UpdateOrder};
+
+use crate::network::allocator::needs_mesh;
+use crate::store::Store;
 
 /// The message of an update that nothing holds up.
 pub(crate) const IN_PROGRESS: &str = "update in progress";
@@ -19,23 +21,27 @@ pub(crate) fn is_going_back(service: &Service) -> bool {
 }
 
 /// Returns the order that the slots of a service follow, also after an update or rollback has stopped.
-pub(crate) fn order(service: &Service) -> UpdateOrder {
+pub(crate) fn order(store: &Store, service: &Service) -> UpdateOrder {
     let config = if is_going_back(service) {
         &service.spec.rollback
     } else {
         &service.spec.update
     };
-    config.as_ref().unwrap_or(&UpdateConfig::default()).order
+    order_with(store, service, config.as_ref())
 }
 
 /// Returns the order in which drains and rebalancing replace tasks.
-pub(crate) fn move_order(service: &Service) -> UpdateOrder {
-    service
-        .spec
-        .update
-        .as_ref()
-        .map(|config| config.order)
-        .unwrap_or_default()
+pub(crate) fn move_order(store: &Store, service: &Service) -> UpdateOrder {
+    order_with(store, service, service.spec.update.as_ref())
+}
+
+fn order_with(store: &Store, service: &Service, config: Option<&UpdateConfig>) -> UpdateOrder {
+    match config.map(|config| config.order) {
+        Some(UpdateOrder::StartFirst) if store.exclusive_data(&service.spec).is_none() => {
+            UpdateOrder::StartFirst
+        }
+        _ => UpdateOrder::StopFirst,
+    }
 }
 
 pub(crate) fn hold(service: &Service) -> Option<Hold> {

@@ -24,7 +24,7 @@ use crate::slot::restart::{STOP_TIMEOUT, grace, is_gone, should_restart};
 use crate::store::Store;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
-use crate::volumes::moves::{is_time_up, keeps_volumes, stays_with_data};
+use crate::volumes::moves::{is_time_up, keeps_volumes, stands_aside, stays_with_data};
 pub use progress::{Step, awaited_volumes, progress};
 
 /// Returns whether the node of `task` is unreachable or removed, or is drained and gives the task no more time.
@@ -54,6 +54,7 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     }
 
     let drain = task.node_id.and_then(|id| of_node(store, id));
+    let drain = drain.filter(|_| !stands_aside(store, task));
     if let Some(drain) = drain.filter(|_| is_job) {
         return task.desired_state == TaskState::Running && now < drain.end();
     }
@@ -68,7 +69,7 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     // An operator who drains all nodes shuts the cluster down. Only start-first asks for a wait even then.
     let service = store.service(task.service_id);
     let starts_first =
-        service.is_some_and(|service| move_order(service) == UpdateOrder::StartFirst);
+        service.is_some_and(|service| move_order(store, service) == UpdateOrder::StartFirst);
     now < drain.end() && should_restart(task, now) && (starts_first || !is_total(store))
 }
 

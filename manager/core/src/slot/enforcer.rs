@@ -236,7 +236,8 @@ fn orphans(
     let lost = draft
         .store
         .tasks_of_node(id)
-        .filter(|task| !task.status.state.is_terminal());
+        .filter(|task| !task.status.state.is_terminal())
+        .filter(|task| draft.store.unreleased_share(task).is_none());
     lost.map(|task| (task.id, orphan_status(task, reason, draft.now)))
         .collect()
 }

@@ -15,14 +15,17 @@ use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStat
 use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
+use crate::network::allocator::first_status;
+use crate::slot::Freshness;
 use crate::slot::crashes::{CRASH_WINDOW, crash_streak};
-use crate::slot::direction::order;
+use crate::slot::direction::{move_order, order};
 use crate::store::Store;
 use crate::store::change::{NewTask, Source};
 use crate::store::draft::Draft;
 use crate::store::fate::{Fate, has_ended_by_itself};
 use crate::store::plan::{Due, SlotKey};
-use crate::volumes::moves::stays_with_data;
+use crate::volumes::moves::{stands_aside, stays_with_data};
+use crate::volumes::writers::awaited_release;
 
 /// Longest restart delay, unless the restart policy itself demands a longer one.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(60);
@@ -188,7 +191,8 @@ pub(crate) fn restart(
 ) {
     let lost = matches!(Fate::of(task), None | Some(Fate::Interrupted));
     // A drain stops a sound task only until its volumes are in reach again. That is no restart.
-    let is_suspended = may_run(&draft.store, task) && stays_with_data(&draft.store, task);
+    let is_suspended = may_run(&draft.store, task)
+        && (stays_with_data(&draft.store, task) || stands_aside(&draft.store, task));
     if !(lost && Flaw::DoubledTasks.is_planted()) {
         draft.set_desired(task, TaskState::Shutdown);
     }
@@ -239,6 +243,27 @@ pub(crate) fn restart(
     draft.new_task(new);
 }
 
+/// Replaces a prepared task by an equal one, which the scheduler places anew.
+pub(crate) fn prepare_again(draft: &mut Draft<'_>, service: &Arc<Service>, task: &Task) {
+    let mut new = NewTask {
+        id: draft.task_id(),
+        service_id: service.id,
+        slot: task.slot,
+        node_id: task.slot().node(),
+        spec_version: service.spec_version,
+        desired_state: TaskState::Ready,
+        status: first_status(draft, service),
+        not_before: task.not_before,
+        restart: task.restart.clone(),
+        by_update: task.by_update,
+        by_move: task.by_move.clone(),
+        ..NewTask::default()
+    };
+    Source::like(&draft.store, &mut Freshness::new(service), task).mark(&mut new);
+    draft.set_desired(task, TaskState::Shutdown);
+    draft.new_task(new);
+}
+
 /// Returns the tasks that have to stop before the next task of their slot may start. One that a start-first update
 /// has replaced or abandoned may finish its work beside later ones. So may one that scaling has removed, unless it
 /// has data.
@@ -247,9 +272,8 @@ pub(crate) fn in_the_way<'a>(
     slot: &'a [Arc<Task>],
 ) -> impl Iterator<Item = &'a Arc<Task>> {
     let service = slot.first().and_then(|task| store.service(task.service_id));
-    let update = service.and_then(|service| service.spec.update.as_ref());
-    let may_overlap = update.is_some_and(|update| update.order == UpdateOrder::StartFirst);
-    let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
+    let may_overlap = service.is_some_and(|one| move_order(store, one) == UpdateOrder::StartFirst);
+    let starts_first = service.is_some_and(|one| order(store, one) == UpdateOrder::StartFirst);
     let ran = slot
         .iter()
         .filter(|task| may_overlap && task.running_since != Timestamp::ZERO);
@@ -271,7 +295,9 @@ pub(crate) fn in_the_way<'a>(
             && may_run(store, task)
             && !(starts_first && is_abandoned(task))
             && last.is_none_or(|last| last <= task.meta.created_at)
-            && (task.desired_state != TaskState::Remove || task.spec.container.writes_data())
+            && (task.desired_state != TaskState::Remove
+                || task.spec.container.writes_data()
+                || !task.status.found.is_empty())
     })
 }
 
@@ -294,7 +320,9 @@ pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>], tasks: &[&Arc
         .filter(|task| task.desired_state == TaskState::Ready && !task.status.state.is_terminal())
     {
         // After a long wait for a node, the limit below would be over at once. The placement renews it.
-        if task.by_update && !task.is_placed() && !blockers.is_empty() {
+        if task.by_update && !task.is_placed() && !blockers.is_empty()
+            || awaited_release(&draft.store, task).is_some()
+        {
             continue;
         }
         let stopped_by = match blockers.iter().max() {

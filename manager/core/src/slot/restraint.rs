@@ -25,15 +25,11 @@ pub(crate) struct Terms {
 impl Terms {
     pub(crate) fn of(store: &Store, spec: &ServiceSpec) -> Self {
         let is_one = matches!(spec.mode, ServiceMode::Replicated { replicas: 0 | 1 });
-        let affinity = || {
-            spec.volume_affinity
-                .unwrap_or_else(|| store.default_volume_affinity())
-        };
         Self {
             is_job: spec.mode.is_job(),
             has_opted_out: spec.needs_manager_to_boot,
             has_standbys: spec.backup.copies > 0,
-            is_loose: is_one && affinity() < VolumeAffinity::Follow,
+            is_loose: is_one && store.chosen_affinity(spec) < VolumeAffinity::Follow,
         }
     }
 }

@@ -80,7 +80,7 @@ fn may_return(store: &Store, task: &Task, slot: &[Arc<Task>]) -> bool {
             && other.node_id != task.node_id
             && (other.node_id.is_some()
                 || !other.by_update
-                || order(service) == UpdateOrder::StopFirst)
+                || order(store, service) == UpdateOrder::StopFirst)
     };
 
     !service.spec.mode.is_job()

@@ -4,7 +4,7 @@
 //! Only an update brings an unproven spec to a slot. Until it completes, other new tasks get the service's proven
 //! spec. Without one, they copy an old task during a pause. The current spec is the last resort.
 //!
-//! A slot with local volumes keeps the version that it has run, because an older program may damage newer data.
+//! A slot with data on its node keeps the version that it has run, because an older program may damage newer data.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use super::crashes::{has_failed_in_place, is_steady};
 use crate::cluster::privileges::check_task;
 use crate::network::allocator::uses_ingress;
 use crate::slot::direction::{canaries, has_failed, is_paused, withholds_spec};
-use crate::store::Store;
 use crate::store::change::Source;
 use crate::store::fate::may_have_run;
+use crate::store::{Place, Store};
 
 impl Source {
     /// Returns the source for new slots. [`Source::for_slot`] adapts it to a slot that has had tasks.
@@ -57,7 +57,7 @@ impl Source {
         let goes_on = !is_paused(service) && canaries(service).is_none();
         match ran.max_by_key(|task| task.spec_version) {
             _ if self == Self::Current => self,
-            Some(last) if last.spec.container.has_local_volumes() => {
+            Some(last) if has_own_data(store, last) => {
                 Self::like(store, &mut Freshness::new(service), last)
             }
             Some(last) if goes_on && last.spec_version == service.spec_version => Self::Current,
@@ -67,7 +67,7 @@ impl Source {
 
     /// Returns the source for the restart of an outdated task while the current spec is withheld.
     pub(crate) fn of_restart(store: &Store, service: &Arc<Service>, task: &Task) -> Self {
-        if !task.spec.container.has_local_volumes() && has_usable_proven_spec(store, service) {
+        if !has_own_data(store, task) && has_usable_proven_spec(store, service) {
             return Self::Proven;
         }
         Self::like(store, &mut Freshness::new(service), task)
@@ -97,6 +97,11 @@ pub(crate) fn has_taken_over(store: &Store, service: &Arc<Service>, now: Timesta
                 && now.since(task.running_since) > monitor
                 && !freshness.is_dirty(store, task)
         })
+}
+
+fn has_own_data(store: &Store, task: &Task) -> bool {
+    let mut data = store.data_of_task(task);
+    data.any(|data| data.place != Place::Shared)
 }
 
 fn has_usable_proven_spec(store: &Store, service: &Service) -> bool {

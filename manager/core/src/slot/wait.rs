@@ -7,6 +7,8 @@ use shoal_proto::spec::{Mount, MountKind};
 use super::restart::may_run;
 use crate::store::Store;
 use crate::volumes::moves::awaits_move;
+use crate::volumes::sharers::parted;
+use crate::volumes::writers::awaited_release;
 
 /// Returns whether the allocator or the scheduler has found no room for a task.
 pub(crate) fn is_unplaced(task: &Task) -> bool {
@@ -21,6 +23,12 @@ pub(crate) fn waits_for_turn(store: &Store, task: &Task) -> bool {
 /// Returns whether a task of an update finds no node or address.
 pub(crate) fn is_blocked(store: &Store, task: &Task) -> bool {
     task.by_update && is_unplaced(task) && !waits_for_turn(store, task)
+}
+
+/// Returns the reason for users if a task gets no node until a person lets it have its data.
+pub(crate) fn awaited_data(store: &Store, task: &Task) -> Option<String> {
+    let spec = &store.service(task.service_id)?.spec;
+    awaited_release(store, task).or_else(|| parted(store, spec))
 }
 
 /// Returns the reason for users if a task must not write to the data of a removed service yet.

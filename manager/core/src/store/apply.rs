@@ -397,6 +397,7 @@ impl Store {
             default_log_driver: self.default_log_driver(spec),
             service_labels: self.service_labels(spec),
             data_left_on: None,
+            slot_volumes: Box::default(),
             awaits_port: service.listens && !service.spec.skips_port_wait,
             stop_delay_ms: None,
             named_resources: new.named_resources.clone(),

@@ -28,6 +28,7 @@ pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
         && old.state == TaskState::Running
         && lasting(old) == lasting(new)
         && (&old.container, &old.error, &old.ports) == (&new.container, &new.error, &new.ports)
+        && old.found == new.found
 }
 
 fn is_completed(service: &Service) -> bool {

@@ -23,6 +23,7 @@ use shoal_proto::object::{
 use shoal_proto::sparse_fields;
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::Found;
 
 use super::kinds::{Kind, ROWS};
 use super::log::ChangeLog;
@@ -94,6 +95,7 @@ struct TaskRecord {
     default_log_driver: Option<Arc<LogDriver>>,
     service_labels: Option<Arc<Labels>>,
     data_left_on: Option<Arc<str>>,
+    slot_volumes: Box<[Found]>,
     awaits_port: bool,
     stop_delay_ms: Option<NonZeroU32>,
     by_move: Option<Box<Move>>,
@@ -105,7 +107,8 @@ sparse_fields! {
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse, spec,
     spec_version, desired_state, status => Sparse, networks, ports, not_before, restart,
     endpoint_mode, by_update, running_since, ended_at, default_log_driver, service_labels,
-    data_left_on, awaits_port, stop_delay_ms, by_move, named_resources, is_on_standby
+    data_left_on, awaits_port, stop_delay_ms, by_move, named_resources, is_on_standby,
+    slot_volumes
 }
 
 impl TaskRecord {
@@ -133,6 +136,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            slot_volumes,
             awaits_port,
             stop_delay_ms,
             named_resources,
@@ -163,6 +167,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            slot_volumes,
             awaits_port,
             stop_delay_ms,
             named_resources,
@@ -194,6 +199,7 @@ impl TaskRecord {
             default_log_driver: self.default_log_driver,
             service_labels: self.service_labels,
             data_left_on: self.data_left_on,
+            slot_volumes: self.slot_volumes,
             awaits_port: self.awaits_port,
             stop_delay_ms: self.stop_delay_ms,
             named_resources: self.named_resources,

@@ -2,8 +2,11 @@
 //!
 //! ## Design notes
 //! The store creates a volume while it applies the placement of a task, and keeps its [`users`] as tasks start and end.
-//! So no task reaches a node before its volume does, and the entries of a deployment carry nothing extra.
+//! So no task reaches a node before its volume does, and the entries of a deployment carry nothing extra. Unnamed
+//! volumes and binds get their entries when a node has [`found`] data in them. [`data`] tells what a task writes.
 
+mod data;
+mod found;
 mod index;
 mod ties;
 mod users;
@@ -11,11 +14,13 @@ mod users;
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{OtherCopy, Standing, Task, Usage, Volume, VolumeUser};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Node, OtherCopy, Standing, Task, Usage, Volume, VolumeKind, VolumeUser};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
+pub(crate) use self::data::{Data, Place};
 pub(super) use self::index::VolumeIndex;
 pub(crate) use self::index::nodes_of;
 pub use self::ties::Ties;
@@ -88,6 +93,12 @@ impl Store {
             .is_none_or(|other| other.origin == Origin::New)
     }
 
+    /// Returns whether the release of a node can give a volume to its task.
+    pub(crate) fn can_hold(&self, node: NodeId, volume: &Volume) -> bool {
+        let is_recent = |node: &Arc<Node>| node.supports(Feature::Data);
+        volume.kind == VolumeKind::Named || self.node(node).is_some_and(is_recent)
+    }
+
     pub(super) fn put_volume(&mut self, now: Timestamp, volume: &Volume) -> Result<(), ApplyError> {
         let namesake = self.volume_at(&volume.name, volume.node);
         let replaces = matches!(volume.origin, Origin::Copy { .. } | Origin::Point { .. })
@@ -139,7 +150,7 @@ impl Store {
             .node(volume.node)
             .and_then(|node| node.description.as_ref());
         let is_reported = known.is_some_and(|known| known.level >= since::VOLUMES);
-        volume.users.is_empty() && (volume.is_of_plugin || !is_reported)
+        volume.users.is_empty() && !(volume.is_reported() && is_reported)
     }
 
     /// Returns whether the cluster has to remember a volume that is gone, because a slot would start empty otherwise.

@@ -1,10 +1,11 @@
 //! The decisions of users: which data is current, and which is given up.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{Standing, Task, TaskState, Usage, Volume, VolumeUser};
+use shoal_proto::object::{Standing, Task, TaskState, Usage, Volume, VolumeKind, VolumeUser};
 use shoal_proto::spec::Cover;
 use shoal_proto::volume::Origin;
 
@@ -25,6 +26,9 @@ pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Chan
         .filter(|user| user.usage == Usage::Left)
     {
         user.usage = Usage::Using;
+    }
+    if chosen.kind != VolumeKind::Named {
+        return return_to(store, chosen);
     }
 
     let mut changes = Vec::new();
@@ -49,6 +53,43 @@ pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Chan
         );
     }
     changes.push(Change::update(chosen));
+    Ok(changes)
+}
+
+/// Takes the slots of an unnamed volume or a bind from the data that they have in its place, and restarts their tasks.
+fn return_to(store: &Store, mut chosen: Volume) -> Result<Vec<Change>, Failure> {
+    check_at_rest(&chosen)?;
+    let is_bind = chosen.kind == VolumeKind::Bind;
+    let mut others = BTreeMap::new();
+    let mut changes = Vec::new();
+    for user in &mut chosen.users {
+        let Some(service) = store.service_by_name(&user.service) else {
+            continue;
+        };
+        let mut is_current = true;
+        for other in store.volumes_of_slot(&user.service, user.slot) {
+            let usage = other.usage(&user.service, user.slot);
+            let is_rival = other.kind == chosen.kind && (!is_bind || other.name == chosen.name);
+            if other.id == chosen.id {
+                is_current &= usage == Some(user.usage) && usage != Some(Usage::Unmounted);
+            } else if is_rival && usage == Some(Usage::Using) && user.slot != 0 {
+                check_at_rest(other)?;
+                let next: &mut Volume = others.entry(other.id).or_insert(Volume::clone(other));
+                let usage = (!is_bind).then_some(Usage::Unmounted);
+                next.set_usage(&user.service, user.slot, usage);
+                next.standing = Standing::Ordinary;
+            }
+        }
+        if !is_current {
+            user.usage = Usage::Using;
+            let tasks = store.tasks_of_slot(service.id, user.slot);
+            let is_own = |task: &Task| user.slot != 0 || task.node_id == Some(chosen.node);
+            let tasks = tasks.filter(|task| task.is_runnable() && task.is_placed() && is_own(task));
+            changes.extend(tasks.map(|task| stop(task)));
+        }
+    }
+    chosen.is_displaced = false;
+    changes.extend(others.into_values().chain([chosen]).map(Change::update));
     Ok(changes)
 }
 

@@ -20,15 +20,25 @@ const ATTEMPTS: usize = 3;
 
 /// Returns whether a drain or a constraint has to leave a task with its volumes.
 pub(crate) fn stays_with_data(store: &Store, task: &Task) -> bool {
-    if !may_be_tied(task) {
-        return false;
+    store.may_be_tied(task) && {
+        let ties = store.ties(task);
+        holds_tasks(store, &ties.volumes, ties.affinity, ties.is_one_of_several)
     }
-    let ties = store.ties(task);
-    holds_tasks(store, &ties.volumes, ties.affinity)
 }
 
-pub(crate) fn may_be_tied(task: &Task) -> bool {
-    task.spec.container.named_volumes().next().is_some()
+/// Returns whether a task stops for a drain, and waits for its node while the other replicas serve.
+pub(crate) fn stands_aside(store: &Store, task: &Task) -> bool {
+    store.may_be_tied(task) && {
+        let ties = store.ties(task);
+        let is_stuck = |volume: &&Arc<Volume>| is_stuck(store, volume);
+        ties.is_one_of_several
+            && ties.affinity == VolumeAffinity::Follow
+            && ties.volumes.iter().any(is_stuck)
+    }
+}
+
+fn is_stuck(store: &Store, volume: &Volume) -> bool {
+    is_drained(store, volume.node) && setback(volume).is_some() && !may_still_move(store, volume)
 }
 
 /// Returns whether tasks with this affinity wait for the move of these volumes.
@@ -36,6 +46,7 @@ pub(crate) fn holds_tasks(
     store: &Store,
     volumes: &[&Arc<Volume>],
     affinity: VolumeAffinity,
+    is_one_of_several: bool,
 ) -> bool {
     let Some(first) = volumes
         .iter()
@@ -45,7 +56,9 @@ pub(crate) fn holds_tasks(
     };
     match affinity {
         _ if keeps_volumes(store, first.node) => true,
-        VolumeAffinity::Follow => true,
+        VolumeAffinity::Follow => {
+            !is_one_of_several || !volumes.iter().any(|volume| is_stuck(store, volume))
+        }
         VolumeAffinity::Preferred => volumes.iter().all(|volume| may_still_move(store, volume)),
         VolumeAffinity::None | VolumeAffinity::Required => false,
     }
@@ -89,7 +102,7 @@ pub(crate) fn is_time_up(store: &Store, node: NodeId, now: Timestamp) -> bool {
 /// Returns whether a task has no node yet, and one of its volumes is moving.
 pub(crate) fn awaits_move(store: &Store, task: &Task) -> bool {
     task.node_id.is_none()
-        && may_be_tied(task)
+        && store.may_be_tied(task)
         && store
             .ties(task)
             .volumes
@@ -99,15 +112,15 @@ pub(crate) fn awaits_move(store: &Store, task: &Task) -> bool {
 
 /// Returns a sentence about the move of a volume that has to leave its node.
 pub(crate) fn describe(store: &Store, volume: &Volume) -> String {
-    let name = &volume.name;
+    let title = volume.title();
     let Some(moving) = &volume.moving else {
         return match setback(volume) {
-            None => format!("the volume {name} waits for its turn to move"),
+            None => format!("{title} waits for its turn to move"),
             Some(failure) if failure.targets.is_empty() => {
-                format!("the volume {name} cannot move: {}", failure.reason)
+                format!("{title} cannot move: {}", failure.reason)
             }
             Some(failure) => format!(
-                "the move of the volume {name} has failed, and will be tried again: {}",
+                "the move of {title} has failed, and will be tried again: {}",
                 failure.reason
             ),
         };
@@ -115,9 +128,7 @@ pub(crate) fn describe(store: &Store, volume: &Volume) -> String {
 
     let to = store.node_name(moving.to);
     if moving.phase == MovePhase::Copying && moving.progress == MoveProgress::CaughtUp {
-        return format!(
-            "the volume {name} is copied to {to}, and waits for other volumes, jobs or updates"
-        );
+        return format!("{title} is copied to {to}, and waits for other volumes, jobs or updates");
     }
-    format!("the volume {name} is moving to {to}")
+    format!("{title} is moving to {to}")
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{Node, OtherCopy, StandbyCopy, Standing, Usage, Volume, VolumeUser};
+use shoal_proto::object::{
+    Node, OtherCopy, StandbyCopy, Standing, Usage, Volume, VolumeKind, VolumeUser,
+};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
@@ -28,8 +30,7 @@ pub fn together(store: &Store, volume: &Arc<Volume>) -> Vec<Arc<Volume>> {
             for other in store.volumes_of_slot(&user.service, user.slot) {
                 let usage = other.usage(&user.service, user.slot);
                 let is_used = matches!(usage, Some(Usage::Using | Usage::Vacated(_)));
-                let is_member =
-                    is_used && other.node == volume.node && other.storage != Storage::Shared;
+                let is_member = is_used && other.node == volume.node && other.can_be_saved();
                 if is_member && group.insert(&other.name, other).is_none() {
                     waiting.push(other);
                 }
@@ -75,6 +76,9 @@ pub(crate) fn has_place(store: &Store, volume: &Volume, node: NodeId) -> Result<
             store.node_name(node)
         ));
     }
+    if !store.can_hold(node, volume) {
+        return Err(format!("{} has release 0.5", store.node_name(node)));
+    }
     if volume.is_of_plugin || volume.storage != Storage::Folder {
         return Err(format!("the volume {name} has a plugin or options"));
     }
@@ -110,7 +114,12 @@ pub fn promotion(
     volume: &Arc<Volume>,
     only: Option<NodeId>,
 ) -> Result<Promotion, String> {
-    let group = together(store, volume);
+    let mut group = together(store, volume);
+    // An unnamed volume that is too new for a copy holds no promotion up. It is left behind.
+    group.retain(|one| {
+        let has_copy = one.spare_copies().any(|copy| !copy.points.is_empty());
+        one.kind == VolumeKind::Named || one.id == volume.id || has_copy
+    });
     let mut reason = "no node has a whole standby copy".to_owned();
     let standbys = volume
         .spare_copies()

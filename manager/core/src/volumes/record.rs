@@ -14,7 +14,7 @@ pub(crate) fn records(store: &Store, node: NodeId) -> impl Iterator<Item = Volum
 }
 
 pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<VolumeRecord> {
-    if volume.is_of_plugin || !store.knows_volumes_of(node) {
+    if !volume.is_reported() || !store.knows_volumes_of(node) {
         return None;
     }
 

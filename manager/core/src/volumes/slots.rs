@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
+use shoal_proto::object::{Service, Usage, Volume, VolumeKind, VolumeUser};
 use shoal_proto::spec::{ServiceMode, VolumeAffinity};
 
 use crate::store::{Store, attracts};
@@ -11,7 +11,7 @@ use crate::store::{Store, attracts};
 /// Returns the numbers of the slots that have volumes on some node. The slot that was removed last has the newest
 /// data, so it comes first.
 pub(crate) fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
-    if !service.spec.follows_volumes() {
+    if store.volume_affinity(&service.spec) == VolumeAffinity::None {
         return Vec::new();
     }
 
@@ -26,7 +26,7 @@ pub(crate) fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
     };
     let volumes = store
         .volumes_of_service(name)
-        .filter(|volume| is_mounted(&volume.name));
+        .filter(|volume| volume.kind != VolumeKind::Named || is_mounted(&volume.name));
     for user in volumes.flat_map(|volume| &volume.users) {
         match user.usage {
             _ if *user.service != *name || user.slot == 0 => {}
@@ -46,8 +46,8 @@ pub(crate) fn eldest_slot(
     slots: impl Iterator<Item = u64>,
 ) -> Option<u64> {
     let spec = &service.spec;
-    let default = store.default_volume_affinity();
-    if !spec.follows_volumes() || spec.volume_affinity.unwrap_or(default) != VolumeAffinity::Follow
+    if store.volume_affinity(spec) == VolumeAffinity::None
+        || store.chosen_affinity(spec) != VolumeAffinity::Follow
     {
         return None;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::object::{Service, Standing, Usage, Volume};
+use shoal_proto::object::{Service, Standing, Usage, Volume, VolumeKind};
 
 use super::Reason;
 use super::slots::is_surplus;
@@ -60,20 +60,25 @@ pub(crate) fn explain_left(store: &Store, volume: &Volume) -> Option<(String, St
     let Volume {
         name, node_name, ..
     } = volume;
+    let title = volume.title();
     if is_displaced(store, volume) {
+        let changed = match volume.kind {
+            VolumeKind::Named => "names",
+            _ => "mounts",
+        };
         return Some((
             format!(
-                "after a change of names, no service uses the data in the volume {name} on {node_name}"
+                "after a change of {changed}, no service uses the data in {title} on {node_name}"
             ),
             format!(
-                "return to the former names, or give the data up with `shoal volume forget {name} {node_name}`"
+                "return to the former {changed}, or give the data up with `shoal volume forget {name} {node_name}`"
             ),
         ));
     }
 
     let user = volume.users.iter().find(|user| user.usage == Usage::Left)?;
     let fact = format!(
-        "{} has started without its data, which stayed in the volume {name} on {node_name}",
+        "{} has started without its data, which stayed in {title} on {node_name}",
         user.service
     );
     let backup = restore_command(store, volume);

@@ -4,7 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, OtherCopy, Standing, Task, TaskState, Usage, Volume};
+use shoal_proto::object::{
+    NodeState, OtherCopy, Standing, Task, TaskState, Usage, Volume, VolumeKind,
+};
 use shoal_proto::spec::Availability;
 
 use crate::store::constraint::all_match;
@@ -30,6 +32,10 @@ pub enum Reason {
     /// The name of the node that has another volume of the task.
     Apart(String),
 }
+
+/// The cures for a bind that holds no data.
+pub(crate) const UNBIND: &str =
+    "or free the task: make the bind read-only (:ro), or use --volume-affinity none";
 
 /// Number of nodes that a message names.
 const NAMED_NODES: usize = 5;
@@ -118,6 +124,9 @@ impl Reason {
             (Self::NodeDown, _) => "bring the node back".to_owned(),
             _ => format!("name a node that has the data with `shoal volume use {name} NODE`"),
         };
+        if volume.kind == VolumeKind::Bind {
+            return format!("{first}, which has {name}, {UNBIND}");
+        }
         let older = last_resort(store, volume).map_or(String::new(), |copy| {
             let node = store.node_name(copy.node);
             // `volume use` would choose the namesake.
@@ -159,10 +168,13 @@ pub(super) fn restore_command(store: &Store, volume: &Volume) -> Option<String> 
     let user = volume.users.iter().find(|user| {
         let service = store.service_by_name(&user.service);
         user.usage != Usage::Unmounted
+            && volume.kind != VolumeKind::Bind
             && service.is_some_and(|one| one.spec.backup.target.is_some())
     })?;
     let is_alike = |other: &&Arc<Volume>| {
-        other.node == volume.node && other.usage(&user.service, user.slot) == Some(user.usage)
+        other.kind != VolumeKind::Bind
+            && other.node == volume.node
+            && other.usage(&user.service, user.slot) == Some(user.usage)
     };
     let all = store
         .volumes_of_slot(&user.service, user.slot)

@@ -6,9 +6,8 @@
 use std::sync::Arc;
 
 use shoal_proto::object::backup::Protection;
-use shoal_proto::object::{Service, Usage, Volume, VolumeUser};
+use shoal_proto::object::{Service, Usage, Volume, VolumeKind, VolumeUser};
 use shoal_proto::spec::Cover;
-use shoal_proto::volume::Storage;
 
 use super::records;
 use crate::store::Store;
@@ -26,7 +25,7 @@ fn present(store: &Store, volume: &Volume) -> Cover {
 /// Returns the volume with its present protection noted; `None` if it has that already.
 pub(super) fn noted(store: &Store, volume: &Volume) -> Option<Volume> {
     let cover = volume.cover.with(present(store, volume));
-    let is_new = cover != volume.cover && volume.storage != Storage::Shared;
+    let is_new = cover != volume.cover && volume.can_be_saved();
     is_new.then(|| Volume {
         cover,
         ..volume.clone()
@@ -44,7 +43,10 @@ pub fn ended<'a>(
     store.volumes_of_service(name).filter_map(move |volume| {
         volume.cover.name()?;
         let lost = volume.cover.without(present(store, volume)).name()?;
-        let counts = volume.users.iter().any(is_own) && !is_displaced(store, volume);
+        let counts = volume.users.iter().any(is_own)
+            && !is_displaced(store, volume)
+            // The node is about to delete an unnamed volume that nobody needs.
+            && (volume.kind == VolumeKind::Named || store.is_volume_needed(volume));
         counts.then_some((volume, lost))
     })
 }

@@ -8,7 +8,6 @@ use shoal_proto::object::backup::check::{Checks, Extent, PARTS};
 use shoal_proto::object::backup::{Chore, Contents, Runs, Target};
 use shoal_proto::object::{Service, Task, TaskState, Usage, Volume};
 use shoal_proto::spec::BackupSpec;
-use shoal_proto::volume::Storage;
 
 use super::soundness::is_in;
 use crate::store::Store;
@@ -251,7 +250,7 @@ fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<
         {
             let has_data =
                 user.usage == Usage::Using || is_stopped && matches!(user.usage, Usage::Vacated(_));
-            if has_data && volume.storage != Storage::Shared {
+            if has_data && volume.can_be_saved() {
                 slots
                     .entry((user.slot, volume.node))
                     .or_default()

@@ -116,7 +116,7 @@ impl Mover<'_, '_> {
             let mut reported = group
                 .volumes
                 .iter()
-                .filter(|volume| !volume.is_of_plugin && !volume.is_missing);
+                .filter(|volume| volume.is_reported() && !volume.is_missing);
             let is_unconfirmed = self.store.knows_volumes_of(group.node)
                 && reported.any(|volume| !volume.is_confirmed());
             let changed = group

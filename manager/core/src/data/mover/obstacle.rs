@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::stack::{NAMESPACE_LABEL, StepPhase};
-use shoal_proto::object::{Service, Standing, Task, Volume};
+use shoal_proto::object::{Service, Standing, Task, Volume, VolumeKind};
 use shoal_proto::spec::{Placement, VolumeAffinity};
 use shoal_proto::volume::Storage;
 
 use crate::scheduler::{Arrival, Targets};
 use crate::slot::is_up_to_date;
 use crate::store::Store;
+use crate::volumes::UNBIND;
 use crate::volumes::moves::{Group, Member};
 
 /// Returns the tasks that the slots of a group will have on the target.
@@ -82,7 +83,12 @@ pub(super) fn check_source(group: &Group<'_>, is_drain: bool) -> Result<(), Stri
 
 /// With `is_moving`, the group can wait for a volume that one of its services is just creating.
 fn check_volume(volume: &Volume, is_moving: bool) -> Result<(), String> {
-    let predicate = if volume.is_of_plugin {
+    let predicate = if volume.kind == VolumeKind::Bind {
+        return Err(format!(
+            "a task writes to {} of the node: copy it to a node that a new constraint names, {UNBIND}",
+            volume.name
+        ));
+    } else if volume.is_of_plugin {
         "belongs to a plugin: move its data with the plugin's tools"
     } else if volume.storage != Storage::Folder {
         "has options that name its storage: move that storage yourself"
@@ -143,6 +149,9 @@ fn check_disk(store: &Store, group: &Group<'_>, to: NodeId) -> Result<(), String
     let is_target = group.moving().is_some_and(|moving| moving.to == to);
     for volume in &group.volumes {
         let name = &volume.name;
+        if !store.can_hold(to, volume) {
+            return Err(format!("{node} has release 0.5: upgrade it"));
+        }
         let is_used = |other: &Arc<Volume>| {
             other.standing != Standing::Blank
                 || !is_target && store.tasks_of_volume(other).any(|task| task.is_alive())

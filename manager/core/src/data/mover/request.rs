@@ -24,6 +24,7 @@ pub struct Outlook {
     pub volume: Arc<Volume>,
     /// The likely target, or the reason why the volume cannot move.
     pub target: Result<NodeId, String>,
+    /// `Required` also for replicas that stop and wait because the volume cannot move.
     pub affinity: VolumeAffinity,
 }
 
@@ -31,7 +32,7 @@ pub struct Outlook {
 pub fn drain_outlook(store: &Store, node: NodeId, now: Timestamp) -> Vec<Outlook> {
     let mut targets = Targets::observe(store, now);
     let mut outlooks = Vec::new();
-    let groups = Group::all_on(store, node, &Unplaced::of(store));
+    let groups = Group::all_on(store, node, &Unplaced::of(store), true);
     for group in groups.iter().filter(|group| !group.members.is_empty()) {
         let target = match (group.moving(), group.setback()) {
             (Some(moving), _) => Ok(moving.to),
@@ -45,7 +46,12 @@ pub fn drain_outlook(store: &Store, node: NodeId, now: Timestamp) -> Vec<Outlook
             continue;
         }
 
-        let affinity = group.affinity();
+        let affinity = match group.affinity() {
+            VolumeAffinity::Follow if target.is_err() && group.is_one_of_several(store) => {
+                VolumeAffinity::Required
+            }
+            affinity => affinity,
+        };
         for volume in &group.volumes {
             outlooks.push(Outlook {
                 volume: Arc::clone(volume),
@@ -70,7 +76,7 @@ pub fn group_of(store: &Store, id: VolumeId) -> Vec<Arc<Volume>> {
 fn find(store: &Store, id: VolumeId) -> Result<(&str, Group<'_>), Failure> {
     let unknown = || Failure::not_found(format!("volume {id} not found"));
     let volume = store.volume(id).ok_or_else(unknown)?;
-    let mut groups = Group::all_on(store, volume.node, &Unplaced::of(store)).into_iter();
+    let mut groups = Group::all_on(store, volume.node, &Unplaced::of(store), false).into_iter();
     let group = groups.find(|group| group.volumes.iter().any(|one| one.id == id));
     Ok((&volume.name, group.ok_or_else(unknown)?))
 }

@@ -13,7 +13,7 @@ use crate::report::trouble::data;
 use crate::slot::Lineage;
 use crate::slot::crashes::CRASH_WINDOW;
 use crate::slot::restart::{is_gone, should_restart};
-use crate::slot::wait::waits_for_turn;
+use crate::slot::wait::{awaited_data, waits_for_turn};
 use crate::store::fate::has_ended_by_itself;
 
 /// Time for which a failure is worth a note although its slot runs again.
@@ -132,7 +132,8 @@ fn without_node(case: Case<'_>, task: &Task) -> Finding {
     // Addresses, forbidden privileges and volumes hold a task back before any filter applies.
     let is_blocked = status.state == TaskState::New
         || privileges::check_task(&task.spec, case.store).is_err()
-        || case.store.tie_of(task).is_some();
+        || case.store.tie_of(task).is_some()
+        || awaited_data(case.store, task).is_some();
     if is_blocked {
         Finding::problem(Kind::Blocked, &status.error)
     } else {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume};
+use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume, VolumeKind};
 
 use super::{Kind, Trouble, is_plain};
 use crate::slot::outgoing;
@@ -88,7 +88,7 @@ pub(crate) fn of_task(store: &Store, task: &Task) -> Option<Trouble> {
         _ => format!("shoal service why {service}"),
     };
 
-    let detail = format!("{service} waits for the volume {name}{place}: {reason}");
+    let detail = format!("{service} waits for {}{place}: {reason}", volume.title());
     let trouble = about(
         volume,
         Kind::DataAwaited,
@@ -140,6 +140,26 @@ pub(crate) fn lost(store: &Store, volume: &Volume) -> Option<Trouble> {
 }
 
 fn missed(store: &Store, service: &Service) -> Option<Trouble> {
+    if service.spec.writes_together() && service.spec.is_single() {
+        return split(store, service).or_else(|| apart(store, service));
+    }
+    apart(store, service)
+}
+
+/// Replicas that had a volume on each node keep these until a user chooses one.
+fn split(store: &Store, service: &Service) -> Option<Trouble> {
+    let [volume, other] = store.twins_of(&service.spec.name)?;
+    let detail = format!(
+        "the replicas of {} are to share the volume {}, but have one on {} and one on {}",
+        service.spec.name, volume.name, volume.node_name, other.node_name
+    );
+    let cure = format!("shoal volume use {} NODE", volume.name);
+    let advice = format!("merge their files on one node, and run `{cure}`");
+    let trouble = about(volume, Kind::DataLeft, LEFT, &cure);
+    Some(trouble.with_detail(detail).with_advice(advice))
+}
+
+fn apart(store: &Store, service: &Service) -> Option<Trouble> {
     let (volume, writer) = missed_by(store, &service.spec)?;
     let detail = format!(
         "{} has a volume {} of its own, and does not see the data of {writer} on {}",
@@ -170,11 +190,18 @@ pub(crate) fn unmoved(store: &Store, volume: &Volume) -> Option<Trouble> {
         MoveCause::Drain => format!("stop its tasks with `shoal node drain --keep-volumes {node}`"),
         MoveCause::Constraint => format!("let the constraints allow {node}"),
     };
-    let cure = move_command(store, volume, &target);
-    let advice = format!("remove the cause and run `{cure}`, or {other}");
+    let cure = match volume.kind {
+        VolumeKind::Bind => format!("shoal node update --availability active {node}"),
+        _ => move_command(store, volume, &target),
+    };
+    let advice = match volume.kind {
+        VolumeKind::Bind => format!("remove the cause, or {other}"),
+        _ => format!("remove the cause and run `{cure}`, or {other}"),
+    };
     let detail = format!(
-        "the volume {} could not leave {node}: {}",
-        volume.name, failure.reason
+        "{} could not leave {node}: {}",
+        volume.title(),
+        failure.reason
     );
     let trouble = about(volume, Kind::MoveFailed, "could not move", &cure);
     Some(trouble.with_detail(detail).with_advice(advice))
@@ -187,7 +214,7 @@ fn about(volume: &Volume, kind: Kind, fact: &str, cure: &str) -> Trouble {
         false => "shoal volume ls --cluster",
     };
     let name = &volume.name;
-    Trouble::new(kind, name, format!("the volume {name} {fact}"), next).with_cure(cure)
+    Trouble::new(kind, name, format!("{} {fact}", volume.title()), next).with_cure(cure)
 }
 
 fn use_command(volume: &Volume) -> String {

@@ -44,6 +44,8 @@ pub(super) enum Step<'a> {
     Replace(Vec<(&'a Arc<Task>, Replacement)>),
     /// The slot gets a task with its old spec. The blocked task gives way to a prepared one, if it is named.
     Refill(Source, Option<&'a Arc<Task>>),
+    /// The old task has written its first data after this one was prepared without it.
+    PrepareAgain(&'a Arc<Task>),
     Wait(Due, Timestamp),
 }
 
@@ -95,6 +97,7 @@ impl Rules<'_> {
             .or_else(|| self.withdraw(slot, current))
             .or_else(|| self.stop_surplus(slot))
             .or_else(|| self.replace(slot))
+            .or_else(|| self.prepare_again(slot))
             .or_else(|| self.take_turns(slot))
             .or_else(|| {
                 let held = slot.runnable().filter_map(|task| self.held_until(task));
@@ -118,7 +121,8 @@ impl Rules<'_> {
     fn has_turns(&self, slot: &SlotView<'_>) -> bool {
         let is_prepared = |task: &Arc<Task>| task.desired_state == TaskState::Ready;
         if let Some(new) = slot.moving() {
-            return is_prepared(new) && move_order(self.service) == UpdateOrder::StopFirst;
+            return is_prepared(new)
+                && move_order(self.store, self.service) == UpdateOrder::StopFirst;
         }
         if slot.successor.is_none() || self.service.update_status.is_none() {
             return false;
@@ -137,7 +141,7 @@ impl Rules<'_> {
             })
         };
         let mut living = old.into_iter().chain(new);
-        match order(self.service) {
+        match order(self.store, self.service) {
             UpdateOrder::StopFirst => living.any(is_waiting),
             UpdateOrder::StartFirst => living.any(|task| is_prepared(task) && needs_port(task)),
         }
@@ -160,7 +164,9 @@ impl Rules<'_> {
             MoveReason::Rebalance { .. } => self.service.is_rebalancing() && !is_unplaced(new),
         };
         // After a change of the placement alone, the old task may still be up to date, and the new one is not.
-        let is_wanted = has_reason && (slot.old.contains(&old) || slot.new.contains(&new));
+        let is_wanted = has_reason
+            && (slot.old.contains(&old) || slot.new.contains(&new))
+            && !store.has_missed_data(new);
         let is_old_out = is_out(store, old, self.now);
         let is_new_out = is_out(store, new, self.now);
         let takes_over = match self.has_turns(slot) {
@@ -201,7 +207,8 @@ impl Rules<'_> {
         let source = source.for_slot(store, service, slot.tasks);
         // With stop-first, it would start beside the old task as soon as it has a node.
         let stale = Some(task).filter(|task| {
-            order(service) == UpdateOrder::StopFirst && task.desired_state == TaskState::Running
+            order(store, service) == UpdateOrder::StopFirst
+                && task.desired_state == TaskState::Running
         });
         (source != Source::Current).then_some(Step::Refill(source, stale))
     }
@@ -319,6 +326,14 @@ impl Rules<'_> {
         Replacement::Restart { by_update, source }
     }
 
+    fn prepare_again<'a>(&self, slot: &SlotView<'a>) -> Option<Step<'a>> {
+        let mut prepared = slot
+            .runnable()
+            .filter(|task| task.desired_state == TaskState::Ready);
+        let task = prepared.find(|task| self.store.has_missed_data(task))?;
+        Some(Step::PrepareAgain(task))
+    }
+
     /// Stops the old tasks of an update when a new one can start after them.
     fn take_turns<'a>(&self, slot: &SlotView<'a>) -> Option<Step<'a>> {
         if !self.has_turns(slot) {
@@ -327,7 +342,7 @@ impl Rules<'_> {
 
         let store = self.store;
         let [old, new] = slot.living();
-        let stops_first = order(self.service) == UpdateOrder::StopFirst;
+        let stops_first = order(self.store, self.service) == UpdateOrder::StopFirst;
         // After a change of the order from start-first, only a prepared task can take over the room of the old one.
         let is_stale = |task: &&Arc<Task>| {
             stops_first && task.desired_state == TaskState::Running && !task.is_placed()

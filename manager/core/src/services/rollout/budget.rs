@@ -9,6 +9,7 @@ use shoal_proto::time::Timestamp;
 
 use super::moves;
 use crate::services::update::{self, SlotState};
+use crate::slot::direction::order;
 use crate::store::Store;
 use crate::store::plan::SlotKey;
 
@@ -39,10 +40,11 @@ impl Budget {
             ..Self::default()
         };
 
+        let stops_first = order(store, service) == UpdateOrder::StopFirst;
         let is_advancing = update::is_advancing(service);
         for state in states {
             // A held update counts only where it has stopped a task already, or is about to.
-            let is_away = config.order == UpdateOrder::StopFirst || !state.slot.is_serving();
+            let is_away = stops_first || !state.slot.is_serving();
             // A node that a global service excludes never gets its new task, and waits for the other nodes.
             let counts = (is_advancing || update::is_running(service) && is_away)
                 && state.is_included(store, service);

@@ -59,7 +59,7 @@ pub(super) fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, old: &Task, r
         source: Source::like(&draft.store, &mut Freshness::new(service), old),
         crash_streak: attempts.map(|task| crash_streak(task)).max().unwrap_or(0),
     };
-    let desired = match move_order(service) {
+    let desired = match move_order(&draft.store, service) {
         UpdateOrder::StopFirst if !purpose.separates => TaskState::Ready,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => TaskState::Running,
     };

@@ -17,7 +17,7 @@ use std::time::Duration;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::rollout::{MoveReason, Rebalance};
 use shoal_proto::object::{Service, Task, TaskState};
-use shoal_proto::spec::{MountKind, ServiceMode, UpdateOrder, VolumeAffinity, is_on_own_disk};
+use shoal_proto::spec::{ServiceMode, UpdateOrder, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 use super::budget::Budget;
@@ -111,7 +111,7 @@ pub(super) fn advance(
 
     // A service that already lacks tasks must not lose more for a better spread.
     let is_down = |state: &&SlotState<'_>| !state.slot.is_serving() && state.slot.current.is_some();
-    let lacking = match move_order(service) {
+    let lacking = match move_order(&draft.store, service) {
         UpdateOrder::StopFirst => states.iter().filter(is_down).count(),
         UpdateOrder::StartFirst => 0,
     };
@@ -155,27 +155,12 @@ fn movable<'a>(
 ) -> Option<&'a Arc<Task>> {
     let mut runnable = slot.iter().filter(|task| task.is_runnable());
     let task = runnable.next()?;
+    let has_local_data = draft.store.tie_of(task).is_some() || draft.store.may_hide_data(task);
     let is_free = runnable.next().is_none()
         && task.is_serving()
-        && (service.spec.volume_affinity == Some(VolumeAffinity::None) || !has_local_data(task))
+        && (service.spec.volume_affinity == Some(VolumeAffinity::None) || !has_local_data)
         && should_restart(task, draft.now);
     is_free.then_some(task)
-}
-
-/// Nothing forces a rebalancing, so it also respects data that gives a slot no home, such as an anonymous volume.
-fn has_local_data(task: &Task) -> bool {
-    task.spec
-        .container
-        .mounts
-        .iter()
-        .any(|mount| match mount.kind {
-            MountKind::Volume => {
-                !task.status.has_shared_volumes
-                    && is_on_own_disk(&mount.volume_driver, &mount.volume_options)
-            }
-            MountKind::Bind => !mount.read_only,
-            MountKind::Tmpfs => false,
-        })
 }
 
 fn is_of_rebalancing(task: &Task) -> bool {

@@ -24,7 +24,7 @@ pub(crate) fn reserve(
     now: Timestamp,
     contact: Option<Duration>,
 ) -> Option<(TaskId, Timestamp)> {
-    if order(service) != UpdateOrder::StartFirst {
+    if order(store, service) != UpdateOrder::StartFirst {
         return None;
     }
 

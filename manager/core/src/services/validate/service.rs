@@ -19,6 +19,7 @@ use crate::services::job;
 use crate::store::constraint::Constraint;
 use crate::store::newer::specs;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
+use crate::volumes::writers;
 
 /// Largest number of slots in one service.
 const MAX_REPLICAS: u64 = 1_000_000;
@@ -27,6 +28,12 @@ const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Validates the spec of a new service. The caller checks whether the name is free.
 pub fn service(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    check(spec, None, store)?;
+    writers::check(store, spec, None)
+}
+
+/// Validates the spec of a service that has run in another cluster, and goes on writing its volumes as it did there.
+pub fn imported_service(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
     check(spec, None, store)
 }
 
@@ -39,7 +46,8 @@ pub fn service_update(service: &Service, spec: &ServiceSpec, store: &Store) -> R
         return Err(Failure::invalid("service mode change is not allowed"));
     }
 
-    check(spec, Some(service), store)
+    check(spec, Some(service), store)?;
+    writers::check(store, spec, Some(service))
 }
 
 fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(), Failure> {

@@ -76,13 +76,14 @@ pub fn awaited_volumes(store: &Store, node: NodeId) -> Vec<&Arc<Volume>> {
         return Vec::new();
     }
 
-    let groups = Group::all_on(store, node, &Unplaced::of(store)).into_iter();
+    let groups = Group::all_on(store, node, &Unplaced::of(store), true).into_iter();
     let leaving = groups.filter(|group| {
         let affinity = match group.affinity() {
             VolumeAffinity::Follow if group.is_surplus(store) => VolumeAffinity::Preferred,
             affinity => affinity,
         };
-        group.moving().is_some() || holds_tasks(store, &group.volumes, affinity)
+        let is_one_of_several = group.is_one_of_several(store);
+        group.moving().is_some() || holds_tasks(store, &group.volumes, affinity, is_one_of_several)
     });
     let is_in_transit = |volume: &&Arc<Volume>| {
         !volume.is_confirmed()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::extension::Extended;
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::{FIRST_LEVEL, Feature};
 use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::ServiceSpec;
@@ -22,7 +22,8 @@ fn extended<S: Extended>(spec: &S) -> S {
         .unwrap_or_else(|_| spec.clone())
 }
 
-fn raise_service(stored: &Service, level: u32) -> Option<Change> {
+fn raise_service(store: &Store, stored: &Service, new_level: u32) -> Option<Change> {
+    let level = store.level();
     let service = &inert::service(stored, level);
     let mut raised = Service {
         spec: extended(&service.spec),
@@ -40,6 +41,10 @@ fn raise_service(stored: &Service, level: u32) -> Option<Change> {
         .map(|one| &mut Arc::make_mut(one).spec);
     for spec in history.chain(proven) {
         *spec = extended(spec);
+    }
+
+    if Feature::Data.is_in(new_level) && !store.allows(Feature::Data) {
+        raised.inherited = store.inheritance(&raised);
     }
 
     let may_differ = level == FIRST_LEVEL && has_newer_fields(service);
@@ -89,7 +94,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     });
     let services = store
         .services()
-        .filter_map(|service| raise_service(service, store.level()));
+        .filter_map(|service| raise_service(store, service, level));
     let stacks = store
         .stacks()
         .filter_map(|stack| raise_stack(stack, store.level()));

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use shoal_proto::extension::Extended;
+use shoal_proto::level::Feature;
 use shoal_proto::object::stack::Stack;
-use shoal_proto::object::{Cluster, Service};
+use shoal_proto::object::{Cluster, Inherited, Service, Task, TaskStatus, Volume, VolumeKind};
 use shoal_proto::spec::ServiceSpec;
 
 use super::specs_of;
@@ -38,12 +39,9 @@ impl Restrict for Change {
                 .changes
                 .iter_mut()
                 .for_each(|change| change.restrict(level)),
-            // No patch and no new task has gained a field.
-            Self::Node { .. }
-            | Self::Service { .. }
-            | Self::NewTask(_)
-            | Self::Task { .. }
-            | Self::Delete { .. } => {}
+            Self::Task { patch, .. } => patch.status.restrict(level),
+            // No other patch has gained a field, and a new task has found nothing yet.
+            Self::Node { .. } | Self::Service { .. } | Self::NewTask(_) | Self::Delete { .. } => {}
         }
     }
 }
@@ -54,6 +52,8 @@ impl Restrict for Object {
             Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Service(service) => service.restrict(level),
+            Self::Task(task) => task.restrict(level),
+            Self::Volume(volume) => volume.restrict(level),
             // The other kinds have gained no field, and requests for a newer kind are refused below its level.
             _ => {}
         }
@@ -68,6 +68,9 @@ impl Restrict for Cluster {
 
 impl Restrict for Service {
     fn restrict(&mut self, level: u32) {
+        if !Feature::Data.is_in(level) {
+            self.inherited = Inherited::default();
+        }
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         for former in &mut self.history {
@@ -88,5 +91,30 @@ impl Restrict for Stack {
 impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         self.reset_extensions_above(level);
+    }
+}
+
+impl Restrict for Task {
+    fn restrict(&mut self, level: u32) {
+        self.status.restrict(level);
+        if !Feature::Data.is_in(level) {
+            self.slot_volumes = Box::default();
+        }
+    }
+}
+
+impl Restrict for TaskStatus {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Data.is_in(level) {
+            self.found = Box::default();
+        }
+    }
+}
+
+impl Restrict for Volume {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Data.is_in(level) {
+            self.kind = VolumeKind::Named;
+        }
     }
 }

@@ -154,7 +154,7 @@ impl Store {
         self.volumes_of_slots(service, slot..=slot)
     }
 
-    fn volumes_of_slots<'a>(
+    pub(super) fn volumes_of_slots<'a>(
         &'a self,
         service: &str,
         slots: RangeInclusive<u64>,

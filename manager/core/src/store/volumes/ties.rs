@@ -10,9 +10,13 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::template::Values;
-use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeUser};
-use shoal_proto::spec::{Availability, ContainerSpec, Mount, ServiceSpec, VolumeAffinity};
+use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeKind, VolumeUser};
+use shoal_proto::spec::{
+    Availability, ContainerSpec, Mount, ServiceMode, ServiceSpec, VolumeAffinity,
+};
 use shoal_proto::volume::Storage;
 
 use crate::store::Store;
@@ -26,6 +30,10 @@ pub struct Ties<'a> {
     pub ambiguous: Vec<&'a Arc<Volume>>,
     /// A sharer does not leave a volume with which its writer stays, so the firmest affinity counts.
     pub affinity: VolumeAffinity,
+    /// The affinity that counts while the node is lost. Unnamed volumes alone hold a slot only for a while.
+    pub after_loss: VolumeAffinity,
+    /// Whether other replicas serve while this one waits.
+    pub is_one_of_several: bool,
 }
 
 /// The reason to take a volume for the current one among its namesakes, from the weakest to the strongest.
@@ -52,16 +60,26 @@ pub(crate) fn attracts(volume: &Volume) -> bool {
 }
 
 impl Store {
-    /// Returns the affinity of single replicas and jobs that name none. An upgrade from below level 4 changes none.
+    /// Returns the affinity of the services that name none. Below [`Feature::Data`], that of single replicas and jobs.
     pub fn default_volume_affinity(&self) -> VolumeAffinity {
         let of_cluster = self.cluster().and_then(|cluster| {
-            let founded = (cluster.first_level >= 4).then_some(VolumeAffinity::Follow);
-            cluster.spec.default_volume_affinity.or(founded)
+            let follows = cluster.first_level >= 4 || self.allows(Feature::Data);
+            let chosen = cluster.spec.default_volume_affinity;
+            chosen.or(follows.then_some(VolumeAffinity::Follow))
         });
         of_cluster.unwrap_or(VolumeAffinity::Preferred)
     }
 
-    /// Returns the affinity of a service's new tasks, with the cluster's default.
+    /// Returns the affinity that a service has, or would have with data.
+    pub(crate) fn chosen_affinity(&self, spec: &ServiceSpec) -> VolumeAffinity {
+        spec.volume_affinity
+            .unwrap_or_else(|| match self.service_by_name(&spec.name) {
+                Some(service) if service.inherited.promotes_standby => VolumeAffinity::Preferred,
+                _ => self.default_volume_affinity(),
+            })
+    }
+
+    /// Returns the affinity of a service's new tasks, with the cluster's default; `None` without data.
     pub fn volume_affinity(&self, spec: &ServiceSpec) -> VolumeAffinity {
         self.affinity_with(spec, &spec.task.container)
     }
@@ -74,20 +92,85 @@ impl Store {
     }
 
     fn affinity_with(&self, spec: &ServiceSpec, container: &ContainerSpec) -> VolumeAffinity {
-        let is_single = spec.is_single() && container.named_volumes().next().is_some();
-        match is_single {
-            true => spec
-                .volume_affinity
-                .unwrap_or(self.default_volume_affinity()),
-            false => spec.affinity_of(container),
+        if !self.allows(Feature::Data) && !spec.is_single() {
+            return spec.affinity_of(container);
+        }
+        let has_data = || {
+            container.named_volumes().any(|one| self.counts(spec, one))
+                || self
+                    .found_volumes(&spec.name, 1..=u64::MAX)
+                    .next()
+                    .is_some()
+        };
+        match !spec.mode.is_global() && has_data() {
+            true => self.chosen_affinity(spec),
+            false => VolumeAffinity::None,
         }
     }
 
-    /// Returns how firmly data ties a task to a node; `None` if any node will do.
+    /// Returns whether the slots of a service belong to the volume of a mount.
+    fn counts(&self, spec: &ServiceSpec, mount: &Mount) -> bool {
+        !mount.read_only || self.has_one_volume(spec, mount)
+    }
+
+    pub(super) fn counts_for(&self, task: &Task, mount: &Mount) -> bool {
+        let service = self.service(task.service_id);
+        !mount.read_only || service.is_some_and(|service| self.counts(&service.spec, mount))
+    }
+
+    /// Returns whether all tasks of a service use the same volume at a mount. Several readers do if a service writes
+    /// the volume, unless that or they have it on several nodes.
+    pub(crate) fn has_one_volume(&self, spec: &ServiceSpec, mount: &Mount) -> bool {
+        let may_gather = mount.read_only
+            && self.allows(Feature::Data)
+            && !spec.mode.is_global()
+            && spec.volume_affinity != Some(VolumeAffinity::None)
+            && !mount.source.contains("{{");
+        let is_gathered = || {
+            let name = &mount.source;
+            let mut used = self.volumes_named(name).filter(|volume| {
+                let is_used = self.is_written(volume, &spec.name) || self.has_been_at(spec, volume);
+                attracts(volume) && !volume.is_left() && is_used
+            });
+            self.writers_of(spec, name).next().is_some() && used.nth(1).is_none()
+        };
+        spec.is_single() || may_gather && is_gathered()
+    }
+
+    /// Returns whether a service has tasks on the node of a volume, which may have ended.
+    pub(crate) fn has_been_at(&self, spec: &ServiceSpec, volume: &Volume) -> bool {
+        self.service_by_name(&spec.name).is_some_and(|service| {
+            let mut tasks = self.tasks_of_service_on(service.id, volume.node);
+            tasks.next().is_some()
+        })
+    }
+
+    /// Returns the other services that write a volume. Members of the reader's stack count before they are created.
+    pub(crate) fn writers_of<'a>(
+        &'a self,
+        reader: &'a ServiceSpec,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a ServiceSpec> {
+        let stack = reader.labels.get(NAMESPACE_LABEL);
+        let stack = stack.and_then(|name| self.stack_by_name(name)).into_iter();
+        let members = stack.flat_map(|stack| stack.revision.spec.services.values());
+        self.services_mounting(name)
+            .map(|service| &service.spec)
+            .chain(members.map(|member| &member.spec))
+            .filter(move |other| other.name != reader.name && other.writes_volume(name))
+    }
+
+    /// Returns false for most tasks that [`Self::ties`] would find free, and faster.
+    pub(crate) fn may_be_tied(&self, task: &Task) -> bool {
+        let mut found = self.found_volumes(&task.service_name, task.slot..=task.slot);
+        task.spec.container.named_volumes().next().is_some()
+            || task.slot != 0 && found.next().is_some()
+    }
+
+    /// Returns how firmly data ties a task to a node that is lost; `None` if any node will do.
     pub fn tie_of(&self, task: &Task) -> Option<VolumeAffinity> {
-        task.spec.container.named_volumes().next()?;
-        let ties = self.ties(task);
-        (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.affinity)
+        let ties = self.may_be_tied(task).then(|| self.ties(task))?;
+        (!ties.volumes.is_empty() || !ties.ambiguous.is_empty()).then_some(ties.after_loss)
     }
 
     /// Returns the volumes that a placed task has on its node, or those to which an unplaced task has to go.
@@ -98,12 +181,37 @@ impl Store {
         let mounts = self.tying_mounts(task);
         let found = mounts
             .filter_map(|mount| self.volume_at(&self.volume_name(task, mount, node, "")?, node));
-        self.tied(
-            task,
-            found
-                .filter(|volume| volume.storage != Storage::Shared)
-                .collect(),
-        )
+        let mut volumes = Vec::from_iter(found.filter(|one| one.storage != Storage::Shared));
+        self.add_found(task, &mut volumes);
+        self.tied(task, volumes)
+    }
+
+    /// Adds the unnamed volumes and binds of a slot, unless the task or its other volumes are on another node. So a
+    /// move, a promotion and a restore release a bind. The removal of its node and a constraint do, too.
+    fn add_found<'a>(&'a self, task: &Task, volumes: &mut Vec<&'a Arc<Volume>>) {
+        if task.slot == 0 {
+            return;
+        }
+        let mut found = self.needed_by(task);
+        found.sort_by_key(|one| {
+            (
+                one.kind == VolumeKind::Bind,
+                one.standing != Standing::Chosen,
+            )
+        });
+        for volume in found {
+            let place = task.node_id.or(volumes.first().map(|first| first.node));
+            let is_released = || {
+                let node = self.node(volume.node);
+                !node.is_some_and(|node| all_match(&task.spec.placement.constraints, node))
+                    || volumes.iter().any(|other| other.moving.is_some())
+            };
+            if place.is_none_or(|node| node == volume.node)
+                && !(volume.kind == VolumeKind::Bind && is_released())
+            {
+                volumes.push(volume);
+            }
+        }
     }
 
     /// Returns the names that the volumes of a task have on a node, each with its mount.
@@ -147,13 +255,10 @@ impl Store {
             .is_some_and(|service| service.spec.is_single())
     }
 
-    fn tying_mounts<'a>(&self, task: &'a Task) -> impl Iterator<Item = &'a Mount> + use<'a> {
+    fn tying_mounts<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = &'a Mount> {
         let is_tied = self.affinity_of_task(task) != VolumeAffinity::None;
-        let is_single = self.is_single(task);
-        task.spec
-            .container
-            .named_volumes()
-            .filter(move |mount| is_tied && (is_single || !mount.read_only))
+        let mounts = task.spec.container.named_volumes();
+        mounts.filter(move |mount| is_tied && self.counts_for(task, mount))
     }
 
     /// Returns the ties of a task as if it had no node.
@@ -188,6 +293,9 @@ impl Store {
                 None => ambiguous = best,
             }
         }
+        if ambiguous.is_empty() && task.node_id.is_none() {
+            self.add_found(task, &mut volumes);
+        }
         Ties {
             ambiguous,
             ..self.tied(task, volumes)
@@ -201,17 +309,38 @@ impl Store {
     }
 
     fn tied<'a>(&self, task: &Task, volumes: Vec<&'a Arc<Volume>>) -> Ties<'a> {
-        let shared = volumes.iter().filter(|_| self.is_single(task));
+        let shared = volumes
+            .iter()
+            .filter(|volume| volume.kind == VolumeKind::Named && self.is_single(task));
         let affinity = shared
             .flat_map(|volume| self.slots_of_volume(volume))
             .filter(|(service, _)| is_single_writer(&service.spec))
             .map(|(service, _)| self.volume_affinity(&service.spec))
             .fold(self.affinity_of_task(task), Ord::max);
+
+        let spec = self.service(task.service_id).map(|service| &service.spec);
+        let is_unnamed = |volume: &&Arc<Volume>| matches!(volume.kind, VolumeKind::Unnamed(_));
+        let is_loose = !volumes.is_empty()
+            && volumes.iter().all(is_unnamed)
+            && spec.is_some_and(|spec| spec.volume_affinity.is_none());
         Ties {
             volumes,
             ambiguous: Vec::new(),
             affinity,
+            after_loss: match is_loose {
+                true => affinity.min(VolumeAffinity::Preferred),
+                false => affinity,
+            },
+            is_one_of_several: spec.is_some_and(|spec| self.has_spare_replicas(spec)),
         }
+    }
+
+    /// Returns whether a service has several replicas, which no volume gathers on one node.
+    pub(crate) fn has_spare_replicas(&self, spec: &ServiceSpec) -> bool {
+        let mut mounts = spec.task.container.named_volumes();
+        self.allows(Feature::Data)
+            && matches!(spec.mode, ServiceMode::Replicated { replicas: 2.. })
+            && !mounts.any(|mount| self.has_one_volume(spec, mount))
     }
 
     /// A slot has left its volume only when a task has started elsewhere, so an arrival comes second.
@@ -226,7 +355,8 @@ impl Store {
 
     /// Returns the volumes with the strongest claim among those that the task's constraints allow.
     fn best_namesakes(&self, task: &Task, mount: &Mount) -> Option<(Claim, Vec<&Arc<Volume>>)> {
-        let is_one = self.is_single(task) || mount.source.contains(".Task.Slot");
+        // A read-only mount ties a task only if all tasks use one volume.
+        let is_one = self.is_single(task) || mount.read_only || mount.source.contains(".Task.Slot");
         if !is_one || mount.source.contains(".Node.") {
             return None;
         }

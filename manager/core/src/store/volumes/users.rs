@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::stack::NAMESPACE_LABEL;
-use shoal_proto::object::{Service, Standing, Task, TaskState, Usage, Volume, VolumeUser};
+use shoal_proto::object::{
+    Service, Standing, Task, TaskState, Usage, Volume, VolumeKind, VolumeUser,
+};
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
@@ -43,14 +46,21 @@ impl Store {
         volume: &'a Volume,
     ) -> impl Iterator<Item = &'a Arc<Task>> {
         self.tasks_of_node(volume.node).filter(|task| {
-            !task.status.state.is_terminal() && self.mount_of(task, volume).is_some()
+            let has_found = || volume.kind != VolumeKind::Named && self.has_found(task, volume);
+            !task.status.state.is_terminal()
+                && (self.mount_of(task, volume).is_some() || has_found())
         })
     }
 
-    /// Returns whether an existing service needs a volume, may need it, or has left data in it.
+    /// Returns whether an existing service needs a volume, may need it, or has left data in it. The node deletes
+    /// an unnamed volume a week after that has ended.
     pub fn is_volume_needed(&self, volume: &Volume) -> bool {
-        let needs = |user: &VolumeUser| {
-            user.usage != Usage::Unmounted && self.service_by_name(&user.service).is_some()
+        let is_unnamed = volume.kind != VolumeKind::Named;
+        let needs = |user: &VolumeUser| match (user.usage, self.service_by_name(&user.service)) {
+            (Usage::Left, _) if is_unnamed => true,
+            (Usage::Unmounted, _) | (_, None) => false,
+            (Usage::Vacated(_), Some(service)) if is_unnamed => service.spec.mode.is_stopped(),
+            (_, Some(_)) => true,
         };
         let is_named = self.services_mounting(&volume.name).next().is_some();
         is_named && volume.standing != Standing::Forgotten
@@ -74,7 +84,7 @@ impl Store {
         after: &mut Task,
     ) {
         let has_volumes = after.spec.container.named_volumes().next().is_some();
-        if !has_volumes && self.tables[Volume::ROW].is_empty() {
+        if !has_volumes && after.status.found.is_empty() && self.tables[Volume::ROW].is_empty() {
             return;
         }
 
@@ -82,6 +92,16 @@ impl Store {
         // A replaced task on a node that was lost may report its start late. The slot has moved on by then.
         let is_current = after.is_runnable() || after.is_on_standby;
         let starts = is_current && becomes(after, has_run);
+        let is_removed =
+            after.desired_state == TaskState::Remove && before.is_some_and(Task::is_runnable);
+        if self.allows(Feature::Data) {
+            self.track_found(now, before, after, starts);
+            if is_removed {
+                let found = self.found_of(after).into_iter();
+                let found = found.map(|(volume, usage)| (Volume::clone(volume), usage));
+                self.vacate(now, after, found.collect());
+            }
+        }
         if starts {
             self.leave_others(now, after);
         }
@@ -102,8 +122,8 @@ impl Store {
         {
             self.note_shared(now, after);
         }
-        if after.desired_state == TaskState::Remove && before.is_some_and(|old| old.is_runnable()) {
-            self.vacate(now, after);
+        if is_removed {
+            self.vacate(now, after, self.entries_of(after));
         }
     }
 
@@ -133,7 +153,7 @@ impl Store {
     pub(in crate::store) fn enter(&mut self, now: Timestamp, task: &Task, usage: Usage) {
         let Some(node) = task.node_id else { return };
         for (name, mount) in self.volume_names(task, node) {
-            if mount.read_only && !self.is_single(task) {
+            if !self.counts_for(task, mount) {
                 continue;
             }
 
@@ -189,11 +209,11 @@ impl Store {
         self.set_volume(now, volume);
     }
 
-    /// Returns the volumes that name the slot of a task, each with the usage.
+    /// Returns the named volumes that have the slot of a task, each with the usage.
     fn entries_of(&self, task: &Task) -> Vec<(Volume, Usage)> {
         let entry = |volume: &Arc<Volume>| {
             let usage = volume.usage(&task.service_name, task.slot)?;
-            Some((Volume::clone(volume), usage))
+            (volume.kind == VolumeKind::Named).then(|| (Volume::clone(volume), usage))
         };
         let mut of_slot = self
             .volumes_of_slot(&task.service_name, task.slot)
@@ -209,7 +229,9 @@ impl Store {
     fn note_departure(&mut self, now: Timestamp, task: &mut Task) {
         let sought = self.seek(task).volumes.into_iter();
         let passed = sought.filter(|volume| {
-            Some(volume.node) != task.node_id && volume.standing != Standing::Blank
+            Some(volume.node) != task.node_id
+                && volume.standing != Standing::Blank
+                && volume.kind == VolumeKind::Named
         });
         for volume in Vec::from_iter(passed.map(|volume| Volume::clone(volume))) {
             task.data_left_on = Some(Arc::clone(&volume.node_name));
@@ -312,8 +334,8 @@ impl Store {
         }
     }
 
-    fn vacate(&mut self, now: Timestamp, task: &Task) {
-        for (volume, usage) in self.entries_of(task) {
+    fn vacate(&mut self, now: Timestamp, task: &Task, entries: Vec<(Volume, Usage)>) {
+        for (volume, usage) in entries {
             if usage == Usage::Using {
                 self.set_usage(now, volume, task, Some(Usage::Vacated(self.version)));
             }

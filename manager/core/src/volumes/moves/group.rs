@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::{MoveFailure, Service, Slot, Task, Usage, Volume, VolumeMove};
+use shoal_proto::object::{
+    MoveFailure, Service, Slot, Task, Usage, Volume, VolumeKind, VolumeMove,
+};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::volume::Storage;
 
-use super::{may_be_tied, setback};
+use super::setback;
 use crate::store::Store;
 use crate::store::constraint::all_match;
 use crate::store::plan::SlotKey;
@@ -44,7 +46,7 @@ impl<'a> Unplaced<'a> {
             .chain(unallocated);
         let tasks = ids
             .filter_map(|id| store.task(id))
-            .filter(|task| may_be_tied(task));
+            .filter(|task| store.may_be_tied(task));
 
         let mut by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for task in tasks {
@@ -63,17 +65,22 @@ impl<'a> Unplaced<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Divides the volumes of a node into groups.
-    pub(crate) fn all_on(store: &'a Store, node: NodeId, unplaced: &Unplaced<'a>) -> Vec<Self> {
+    /// Divides the volumes of a node into groups. Only a drain counts the binds, because other moves release them.
+    pub(crate) fn all_on(
+        store: &'a Store,
+        node: NodeId,
+        unplaced: &Unplaced<'a>,
+        is_drain: bool,
+    ) -> Vec<Self> {
         let mut graph = Graph::default();
         for volume in store.volumes_on(node) {
             graph.add_volume(store, volume);
         }
         let present = store
             .tasks_of_node(node)
-            .filter(|task| !task.status.state.is_terminal() && may_be_tied(task));
+            .filter(|task| !task.status.state.is_terminal() && store.may_be_tied(task));
         for task in present.chain(unplaced.tied_to(node)) {
-            graph.add_task(store, node, task);
+            graph.add_task(store, node, task, is_drain);
         }
 
         let groups = store
@@ -102,6 +109,12 @@ impl<'a> Group<'a> {
     pub(crate) fn is_surplus(&self, store: &Store) -> bool {
         self.members.iter().all(|member| member.leading().is_none())
             && self.volumes.iter().all(|volume| is_surplus(store, volume))
+    }
+
+    /// Returns whether other replicas of each service serve while the group's tasks wait.
+    pub(crate) fn is_one_of_several(&self, store: &Store) -> bool {
+        let mut members = self.members.iter();
+        members.all(|member| store.has_spare_replicas(&member.service.spec))
     }
 
     /// Returns the firmest affinity; `VolumeAffinity::None` if no service needs the volumes.
@@ -151,7 +164,7 @@ impl<'a> Graph<'a> {
 
     fn add_volume(&mut self, store: &'a Store, volume: &'a Arc<Volume>) {
         self.users.insert(volume.id, Vec::new());
-        if volume.storage == Storage::Shared {
+        if volume.storage == Storage::Shared || volume.kind == VolumeKind::Bind {
             return;
         }
 
@@ -184,9 +197,15 @@ impl<'a> Graph<'a> {
         }
     }
 
-    fn add_task(&mut self, store: &'a Store, node: NodeId, task: &'a Arc<Task>) {
+    fn add_task(&mut self, store: &'a Store, node: NodeId, task: &'a Arc<Task>, is_drain: bool) {
         let user = (&*task.service_name, task.slot);
-        let tied = store.ties(task).volumes;
+        let ties = store.ties(task);
+        let mut tied = ties.volumes;
+        // A task that would leave without its bind takes its volumes along at least.
+        let is_bind = |volume: &&Arc<Volume>| volume.kind == VolumeKind::Bind;
+        if !is_drain || ties.affinity < VolumeAffinity::Follow && !tied.iter().all(is_bind) {
+            tied.retain(|volume| !is_bind(volume));
+        }
         for volume in tied.iter().filter(|volume| volume.node == node) {
             self.link(volume, user);
         }
