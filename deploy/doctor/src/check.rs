@@ -172,8 +172,6 @@ checks! {
          keep a majority of the managers on separate power";
 
     // Volumes
-    VOLUME_DEFAULT = "volume-default", Note,
-        "by default, a single replica starts without its data if its node is lost";
     BACKUP_PASSWORD = "backup-password", Error,
         "the password of a backup target is the first line of a PEM file, which everybody knows";
     BACKUP_PASSWORD_CHANGE = "backup-password-change", Warning,
@@ -186,8 +184,12 @@ checks! {
         "a list in the stack's file repeats a label, and only the last value counts";
     SERVICE_LOGS = "service-logs", Warning,
         "the logs of a service can fill the disk";
-    SERVICE_VOLUME = "service-volume", Warning,
-        "a single replica may move to another node and start without its data";
+    SERVICE_FAILOVER = "service-failover", Note,
+        "a service from before an upgrade or an import does not wait for a lost node, which may \
+         still be writing its data";
+    SERVICE_SPLIT_VOLUME = "service-split-volume", Warning,
+        "the replicas of a service see different data under one volume name: state `per-node` if \
+         they should, or else `together`, and choose the data with `shoal volume use`";
     SERVICE_ONE_NODE = "service-one-node", Warning,
         "all replicas of a service share one node, and would fail with it";
     SERVICE_PRIVILEGED = "service-privileged", Warning,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::User;
 use shoal_proto::object::host_network::HostNetwork;
-use shoal_proto::spec::{ClusterSpec, ServiceSpec, VolumeAffinity};
+use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 pub use self::answer::{Answer, FailedDial};
@@ -31,7 +31,7 @@ pub use self::clocks::Offset;
 pub use self::crowding::Crowded;
 pub use self::paths::plan_dials;
 use crate::certificate::Validity;
-use crate::check::{NODE_NOT_CHECKED, VOLUME_DEFAULT};
+use crate::check::NODE_NOT_CHECKED;
 use crate::finding::{Finding, Object, Report, Scope};
 
 #[derive(Debug, Clone, Default)]
@@ -48,8 +48,6 @@ pub struct Cluster {
     pub overlays: Vec<Overlay>,
     pub services: Vec<Service>,
     pub crowded: Vec<Crowded>,
-    /// The affinity of single replicas that name none; `None` if the store has no cluster yet.
-    pub default_affinity: Option<VolumeAffinity>,
     /// Whether the cluster's state goes to a backup target, whose failures are among the troubles.
     pub has_state_target: bool,
     /// `None` if the store has no cluster yet.
@@ -104,11 +102,13 @@ pub struct Overlay {
     pub nodes: BTreeSet<NodeId>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Service {
     pub spec: ServiceSpec,
-    /// Whether several nodes match the constraints.
-    pub can_move: bool,
+    /// Whether the service has kept a failover from before an upgrade or an import.
+    pub keeps_failover: bool,
+    /// Name of a volume with data on several nodes; `None` if there is none, or the user has asked for that.
+    pub split_volume: Option<String>,
 }
 
 impl Node {
@@ -144,7 +144,6 @@ impl Cluster {
         findings.extend(services::check(self));
         findings.extend(memory::check(self));
         findings.extend(self.crowded.iter().map(crowding::check));
-        findings.extend(self.check_default_affinity());
         findings.extend(self.backup_passwords.iter().map(backup_passwords::check));
 
         // The check of a path has more facts. Either end may report its fault, so the objects need not be equal.
@@ -155,13 +154,6 @@ impl Cluster {
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
         Report::new(Scope::Cluster, Vec::from_iter(names), findings)
-    }
-
-    fn check_default_affinity(&self) -> Option<Finding> {
-        let is_chosen = self.spec.default_volume_affinity.is_some();
-        let cure = "shoal swarm update --default-volume-affinity follow";
-        (self.default_affinity == Some(VolumeAffinity::Preferred) && !is_chosen)
-            .then(|| VOLUME_DEFAULT.found(&Object::cluster(), "", cure))
     }
 
     fn answers(&self) -> impl Iterator<Item = (&Node, &Answer)> {

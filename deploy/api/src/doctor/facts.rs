@@ -12,10 +12,8 @@ use shoal_manager_core::network::encryption;
 use shoal_manager_core::report::{boot, doctor, trouble};
 use shoal_manager_core::services::crowding::Crowding;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::store::constraint;
 use shoal_proto::id::NodeId;
 use shoal_proto::object;
-use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
 /// The cluster as one manager sees it.
@@ -39,11 +37,7 @@ impl View {
             nodes: self.nodes(),
             crowded: self.crowded(),
             overlays: overlays.map(|one| self.overlay(one)).collect(),
-            services: self
-                .store
-                .services()
-                .map(|one| self.service(&one.spec))
-                .collect(),
+            services: self.store.services().map(|one| self.service(one)).collect(),
             troubles: self.troubles(),
             ..Cluster::default()
         };
@@ -52,7 +46,6 @@ impl View {
             let roots = certificates(&stored.root_ca.certificate_pem, "root certificate");
             cluster.root = roots.iter().flatten().find_map(|der| Validity::of(der));
             cluster.spec = stored.spec.clone();
-            cluster.default_affinity = Some(self.store.default_volume_affinity());
             cluster.has_state_target = stored.backup_targets.values().any(|one| one.has_state);
             cluster.backup_passwords = (stored.backup_targets.iter())
                 .filter_map(|(name, one)| Some((name.clone(), PasswordFault::of(one)?)))
@@ -166,15 +159,11 @@ impl View {
         crowded
     }
 
-    fn service(&self, spec: &ServiceSpec) -> Service {
-        let constraints = &spec.task.placement.constraints;
-        let mut matching = self
-            .store
-            .nodes()
-            .filter(|node| constraint::all_match(constraints, node));
+    fn service(&self, service: &object::Service) -> Service {
         Service {
-            spec: spec.clone(),
-            can_move: matching.nth(1).is_some(),
+            spec: service.spec.clone(),
+            keeps_failover: self.store.keeps_failover(service),
+            split_volume: self.store.split_volume(service).map(str::to_owned),
         }
     }
 }

@@ -123,7 +123,7 @@ mod tests {
                     name,
                     ..ServiceSpec::default()
                 },
-                can_move: true,
+                ..Service::default()
             });
         }
         cluster

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use shoal_proto::extension::host::PRIVILEGED;
-use shoal_proto::extension::{Extended, VOLUME_AFFINITY, misplaced};
+use shoal_proto::extension::{Extended, VOLUME_AFFINITY, VOLUME_SHARE, misplaced};
 use shoal_proto::object::stack::REPEATED_LABEL;
-use shoal_proto::spec::{LogDriver, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
+use shoal_proto::spec::{LogDriver, MountKind, ServiceSpec, VolumeAffinity};
 
 use super::passwords::name_if_password;
 use super::stack_file::{key, nested, removal, service_key, settings};
 use super::{Cluster, Service};
 use crate::check::{
-    Check, SERVICE_LABEL, SERVICE_LIMITS, SERVICE_LOGS, SERVICE_PASSWORD, SERVICE_PRIVILEGED,
-    SERVICE_REPEATED_LABEL, SERVICE_SOCKET, SERVICE_VOLUME,
+    Check, SERVICE_FAILOVER, SERVICE_LABEL, SERVICE_LIMITS, SERVICE_LOGS, SERVICE_PASSWORD,
+    SERVICE_PRIVILEGED, SERVICE_REPEATED_LABEL, SERVICE_SOCKET, SERVICE_SPLIT_VOLUME,
 };
 use crate::finding::{Finding, Object};
 use crate::host::is_unlimited;
@@ -40,7 +40,8 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(service.check_passwords());
         findings.extend(service.check_misplaced_settings());
         findings.extend(service.check_repeated_labels());
-        findings.extend(service.check_volumes(cluster));
+        findings.extend(service.check_failover());
+        findings.extend(service.check_split_volume());
         if !service.spec.mode.is_stopped() {
             findings.extend(service.check_limits(cluster));
             findings.extend(service.check_logs(cluster, &default_logs));
@@ -192,16 +193,28 @@ impl Service {
         Some(self.found(SERVICE_REPEATED_LABEL, labels, &flags, &keys))
     }
 
-    fn check_volumes(&self, cluster: &Cluster) -> Option<Finding> {
-        let volume = self.spec.task.container.local_volumes().next()?;
-        let may_leave = self.can_move
-            && self.spec.mode == ServiceMode::Replicated { replicas: 1 }
-            && self.spec.volume_affinity.or(cluster.default_affinity)
-                < Some(VolumeAffinity::Follow);
+    /// Only a change of the affinity ends the failover.
+    fn check_failover(&self) -> Option<Finding> {
+        let affinity = match self.spec.volume_affinity {
+            Some(VolumeAffinity::Follow) => "required",
+            _ => "follow",
+        };
+        let flags = format!("--volume-affinity {affinity}");
+        let keys = settings(&[(VOLUME_AFFINITY, affinity)]);
+        self.keeps_failover
+            .then(|| self.found(SERVICE_FAILOVER, "", &flags, &keys))
+    }
 
-        let detail = format!("volume {}", volume.source);
-        let keys = settings(&[(VOLUME_AFFINITY, "follow")]);
-        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, "--volume-affinity follow", &keys))
+    /// The command keeps all data in use, which `together` would not.
+    fn check_split_volume(&self) -> Option<Finding> {
+        let detail = format!("volume {}", self.split_volume.as_ref()?);
+        let keys = settings(&[(VOLUME_SHARE, "per-node")]);
+        Some(self.found(
+            SERVICE_SPLIT_VOLUME,
+            &detail,
+            "--volume-share per-node",
+            &keys,
+        ))
     }
 
     /// The suggested limits are never below the reservations or the measured use.

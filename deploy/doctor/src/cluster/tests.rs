@@ -69,7 +69,7 @@ fn cluster_of(managers: u8, workers: u8) -> Cluster {
             .collect(),
         services: vec![Service {
             spec,
-            can_move: true,
+            ..Service::default()
         }],
         ..Cluster::default()
     }
@@ -420,42 +420,35 @@ fn a_repeated_label_is_named() {
 }
 
 #[test]
-fn a_replica_is_held_by_its_affinity_or_its_constraints() {
-    let with = |affinity, can_move| {
-        after(|cluster| {
-            cluster.mount(MountKind::Volume, "data");
-            cluster.services[0].spec.volume_affinity = affinity;
-            cluster.services[0].can_move = can_move;
-        })
-    };
-
-    assert_only(&with(None, true), "service-volume", "follow db");
-    assert_eq!(with(None, false), []);
-    assert_eq!(with(Some(VolumeAffinity::Required), true), []);
+fn a_chosen_affinity_is_no_finding() {
+    let found = after(|cluster| {
+        cluster.mount(MountKind::Volume, "data");
+        cluster.services[0].spec.volume_affinity = Some(VolumeAffinity::Preferred);
+    });
+    assert_eq!(found, []);
 }
 
 #[test]
-fn follow_is_recommended_until_it_applies() {
-    use VolumeAffinity::{Follow, Preferred};
-
-    let found = after(|cluster| cluster.default_affinity = Some(Preferred));
-    assert_only(&found, "volume-default", "--default-volume-affinity follow");
-
-    let with = |default, own| {
+fn an_inherited_failover_ends_with_another_affinity() {
+    let with = |affinity| {
         after(|cluster| {
-            cluster.mount(MountKind::Volume, "data");
-            cluster.default_affinity = Some(default);
-            cluster.spec.default_volume_affinity = Some(default);
-            cluster.services[0].spec.volume_affinity = own;
+            cluster.services[0].keeps_failover = true;
+            cluster.services[0].spec.volume_affinity = affinity;
         })
     };
-    assert_eq!(with(Follow, None), []);
+    assert_only(&with(None), "service-failover", "follow db");
     assert_only(
-        &with(Follow, Some(Preferred)),
-        "service-volume",
-        "follow db",
+        &with(Some(VolumeAffinity::Follow)),
+        "service-failover",
+        "required db",
     );
-    assert_only(&with(Preferred, None), "service-volume", "follow db");
+}
+
+#[test]
+fn a_split_volume_needs_a_statement() {
+    let found = after(|cluster| cluster.services[0].split_volume = Some("uploads".to_owned()));
+    assert_only(&found, "service-split-volume", "--volume-share per-node db");
+    assert_eq!(found[0].detail, "volume uploads");
 }
 
 #[test]
@@ -535,7 +528,6 @@ fn only_a_service_from_a_file_is_cured_in_the_file() {
 fn a_service_with_volumes_gets_a_reservation_that_fits_its_largest_task() {
     let measured = |has_volume, reserved, mib: u64| {
         after(|cluster| {
-            cluster.services[0].can_move = false;
             cluster.task().resources.reservations.memory_bytes = reserved;
             if has_volume {
                 cluster.mount(MountKind::Volume, "rows");
