@@ -2,10 +2,10 @@
 //!
 //! Every request takes this way, with or without a spec, so no handler decides whether the policy applies.
 
-mod anonymous;
 mod digest;
 mod external;
 mod own_certificates;
+mod plain_writers;
 mod rollback;
 mod survey;
 mod volume_options;
@@ -27,8 +27,8 @@ use crate::rights::{Caller, check_change};
 use crate::tags::Answers;
 use digest::stack;
 
-pub use anonymous::volumes_of_image;
 pub use digest::stack::{IMAGE_LABEL, Lookup, prepare as prepare_image};
+pub use plain_writers::{PlainWriter, look_up_writers};
 pub use survey::look_up_volumes;
 
 pub struct Admission {
@@ -45,8 +45,6 @@ pub struct Digests {
     pub is_answered: bool,
     /// The results of [`prepare_image`], in the order of a stack's services.
     pub lookups: Vec<Option<Lookup>>,
-    /// Whether the caller wants no registry to be asked. The image policy asks them nevertheless.
-    pub avoids_registries: bool,
 }
 
 /// A request that may reach the leader. Only [`Admission::admit`] makes one, and nobody can change it afterwards.
@@ -74,13 +72,14 @@ impl Admission {
         check_change(caller, &manager.local(), &mut request)?;
         let of_certificates = own_certificates::check(&manager.local(), &request, manager.now())?;
         Box::pin(rollback::check_images(&self.engine, manager, &request)).await?;
-        let asks_registries = !digests.avoids_registries;
         let mut warnings = Box::pin(self.settle(manager, &mut request, digests)).await?;
         let policy_warnings = Box::pin(self.apply_policy(manager, caller, &mut request)).await?;
 
+        let is_import = matches!(request, ControlRequest::ImportService { .. });
         let specs = Vec::from_iter(new_specs(&mut request).into_iter().map(|spec| &*spec));
-        let anonymous = anonymous::warnings(&self.engine, manager, &specs, asks_registries);
-        warnings.extend(Box::pin(anonymous).await);
+        if !is_import {
+            Box::pin(plain_writers::check(manager, &specs)).await?;
+        }
         warnings.extend(of_certificates);
         warnings.extend(Box::pin(volume_options::warnings(manager, &specs)).await);
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_operations::admission::{look_up_volumes, volumes_of_image};
+use shoal_operations::admission::{look_up_volumes, look_up_writers};
 
 use crate::context::Context;
 use crate::request::Request;
@@ -12,9 +12,6 @@ pub(super) async fn volumes(context: Arc<Context>, mut request: Request) -> Answ
     json(&look_up_volumes(&context.engine, request.json().await?).await?)
 }
 
-pub(super) async fn image_volumes(context: Arc<Context>, request: Request) -> Answer {
-    json(&volumes_of_image(
-        &context.engine,
-        request.query.text("image"),
-    ))
+pub(super) async fn writers(context: Arc<Context>, mut request: Request) -> Answer {
+    json(&look_up_writers(&context.engine, request.json().await?).await?)
 }

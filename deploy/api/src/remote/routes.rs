@@ -38,7 +38,7 @@ fn router() -> Router<Context> {
         route!(POST "/advisories", Admin => advisories::receive),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(POST "/volumes/lookup", Admin => admission::volumes),
-        route!(GET "/images/volumes", Read => admission::image_volumes),
+        route!(POST "/volumes/writers", Admin => admission::writers),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/images/platforms/software", Read => software::list_platforms),
         route!(GET "/user-address", Read => managers::show_own),

@@ -10,7 +10,7 @@ use shoal_manager_core::store::constraint::all_match;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Standing;
-use shoal_proto::spec::{ServiceSpec, is_on_own_disk};
+use shoal_proto::spec::{ServiceSpec, VolumeAffinity, is_on_own_disk};
 use shoal_proto::volume::Origin;
 
 use super::survey::{Survey, some_of};
@@ -53,13 +53,15 @@ pub(super) async fn check(
             continue;
         }
 
+        let is_only_data = own_disks.len() == 1 && has_writer(&store, specs, name);
         for spec in specs.iter().filter(|spec| mounts(spec, name)) {
             let suits = |node: &NodeId| {
                 store
                     .node(*node)
                     .is_some_and(|node| all_match(&spec.task.placement.constraints, node))
             };
-            let follows = spec.is_single() && own_disks.iter().any(suits);
+            let is_drawn = spec.is_single() || is_only_data && is_reader(spec, name);
+            let follows = is_drawn && own_disks.iter().any(suits);
             let lacking = survey
                 .answers
                 .keys()
@@ -84,6 +86,22 @@ fn mounts(spec: &ServiceSpec, name: &str) -> bool {
         .mounts
         .iter()
         .any(|mount| mount.source == name)
+}
+
+fn writes(spec: &ServiceSpec, name: &str) -> bool {
+    let mut written = spec.task.container.local_volumes();
+    written.any(|mount| mount.source == name)
+}
+
+fn has_writer(store: &Store, specs: &[&ServiceSpec], name: &str) -> bool {
+    let mut present = store.services_mounting(name);
+    specs.iter().any(|spec| writes(spec, name)) || present.any(|one| writes(&one.spec, name))
+}
+
+/// Returns whether the tasks of a service only read a volume, and run on the node of its writer.
+fn is_reader(spec: &ServiceSpec, name: &str) -> bool {
+    let is_free = spec.mode.is_global() || spec.volume_affinity == Some(VolumeAffinity::None);
+    !is_free && !writes(spec, name)
 }
 
 fn ties_tasks(volume: &Volume) -> bool {

@@ -50,7 +50,6 @@ pub(super) async fn read<'a>(
 ) -> Result<Admitted<'a>, ApiError> {
     let limit_bytes = model::StackRequest::LIMIT_BYTES;
     let mut body: model::StackRequest = request.json_without_nulls_up_to(limit_bytes).await?;
-    let avoids_registries = body.resolve_image == model::ResolveImage::Never;
     let external_volumes = std::mem::take(&mut body.external_volumes);
     let (wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
     let own_networks = wanted.networks.clone();
@@ -58,7 +57,6 @@ pub(super) async fn read<'a>(
     let change = ControlRequest::DeployStack(Box::new(wanted));
     let digests = Digests {
         lookups,
-        avoids_registries,
         ..Digests::default()
     };
     let mut admitted = cluster.admit(&request.caller, change, digests).await?;
