@@ -71,6 +71,8 @@ impl ServiceSpec {
 pub struct ServiceImport {
     pub spec: ServiceSpec,
     pub ended_tasks: Vec<EndedTask>,
+    /// The number of replicas to which the import grows the service; `None` selects that of the spec.
+    pub final_replicas: Option<u64>,
 }
 
 /// The last task of a slot in another cluster, which its restart policy has not replaced.

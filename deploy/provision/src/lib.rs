@@ -13,6 +13,7 @@ pub mod probe;
 pub mod release;
 pub mod remove;
 pub mod upgrade;
+pub mod waiting;
 
 pub use shoal_proto::spec::LOGIN_LABEL;
 

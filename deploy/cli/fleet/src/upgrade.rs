@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::LocalBoxFuture;
+use shoal_api_types::{Service, Task};
 use shoal_cli_client::context::Context;
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::{FIRST_LEVEL, Feature};
 use shoal_provision::layout::{BACKUP, GUARD};
 use shoal_provision::upgrade::{self, Marker};
+use shoal_provision::waiting;
 use shoal_render::output;
 
 use crate::board::{Board, all_of, side_by_side};
@@ -67,7 +69,10 @@ async fn reach(
 ) -> anyhow::Result<()> {
     // The way back is open to every cluster, and must not depend on further answers of its managers.
     if !matches!(goal, Goal::RollBack) {
-        check_levels(context).await?;
+        let level = check_levels(context).await?;
+        if matches!(goal, Goal::Install(_)) && !Feature::Data.is_in(level) {
+            name_waiting_services(context).await?;
+        }
     }
 
     let members = match members::open(&context.client, logins).await {
@@ -93,11 +98,29 @@ async fn reach(
     locks.keep_during(work).await
 }
 
-async fn check_levels(context: &Context) -> anyhow::Result<()> {
+/// Returns the level of the cluster.
+async fn check_levels(context: &Context) -> anyhow::Result<u32> {
     let nodes = context.nodes().await?;
     let level = context.client.fetch("/info").await?["Swarm"]["Level"].as_u64();
     let level = level.map_or(Ok(FIRST_LEVEL), u32::try_from)?;
-    Ok(upgrade::check_levels(level, &nodes)?)
+    upgrade::check_levels(level, &nodes)?;
+    Ok(level)
+}
+
+async fn name_waiting_services(context: &Context) -> anyhow::Result<()> {
+    let services: Vec<Service> = context.client.get("/services").list().await?;
+    let tasks: Vec<Task> = context.client.get("/tasks").list().await?;
+    let swarm = context.swarm().await?;
+
+    let names = waiting::after_upgrade(&services, &tasks, &swarm.info.spec.labels);
+    if !names.is_empty() {
+        output::note(format!(
+            "After --finish, these services will wait for a lost node that has their data: {}; {}.",
+            Vec::from_iter(names).join(", "),
+            waiting::WAY_BACK
+        ));
+    }
+    Ok(())
 }
 
 async fn upgrade(cluster: &mut Cluster<'_>, release: &Release) -> anyhow::Result<()> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api_types::{Document, Service, ServiceSpec, Task};
+use shoal_api_types::{Document, Labels, Service, ServiceSpec, Task};
 
 use super::ended::{Slots, is_terminal};
 use super::{Error, Group, Machine, MovedService, Survey, nodes, volumes};
+use crate::waiting::{WAY_BACK, waits};
 
 pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Start of the range from which Swarm chooses published ports.
@@ -70,6 +71,12 @@ pub(super) fn plan(
     let spec = &service.spec;
     let tasks = current_tasks(survey, service);
     check_at_rest(survey, service, group);
+    if waits(spec, &Labels::new()) {
+        let name = &spec.name;
+        group.note(format!(
+            "{name} will wait for a lost node that has its data; {WAY_BACK}"
+        ));
+    }
     let slots = Slots::of(survey, service);
     let machines = checked_machines(survey, spec, &tasks, &slots, group);
 

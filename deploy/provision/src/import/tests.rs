@@ -127,6 +127,8 @@ fn of_namesakes_the_volume_of_the_running_task_is_copied() {
   service  shop_db on n1
   image    db:1
   volume   rows on n1
+  note     shop_db will wait for a lost node that has its data; to start elsewhere without the data, give a \
+service --volume-affinity preferred or none, or the cluster --default-volume-affinity preferred
   note     the volume rows on n0 is not copied, because the tasks use that of another node";
     assert_eq!(survey.group().to_string(), plan);
 
@@ -248,7 +250,7 @@ fn an_anonymous_volume_is_given_up_only_on_request() {
         discards_anonymous_volumes: true,
         ..Options::default()
     });
-    assert_eq!((group.obstacles.len(), group.notes.len()), (0, 1));
+    assert_eq!((group.obstacles.len(), group.notes.len()), (0, 2));
 }
 
 fn on_network(name: &str, id: &str) -> Value {

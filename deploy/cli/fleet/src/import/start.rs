@@ -127,11 +127,14 @@ impl<'a> Starter<'a> {
             login = Some(found.header());
         }
         let body = wanted.spec.json_of(&spec)?;
-        let request = if spec.mode.is_job() || !wanted.ended.is_empty() {
-            let body = json!({"Spec": body, "EndedTasks": wanted.ended});
-            self.manager.post("/shoal/v1/services/import").body(body)
-        } else {
-            self.manager.post("/services/create").body(body)
+        let request = match self.side {
+            Side::Docker => self.manager.post("/services/create").body(body),
+            Side::Shoal => {
+                let replicas = wanted.spec.mode.replicas();
+                let body =
+                    json!({"Spec": body, "EndedTasks": wanted.ended, "FinalReplicas": replicas});
+                self.manager.post("/shoal/v1/services/import").body(body)
+            }
         };
         let accepted: Accepted = request.header(AUTH_HEADER, login).decode().await?;
         output::warnings(&accepted.warnings);
