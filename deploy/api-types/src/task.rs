@@ -147,6 +147,19 @@ pub struct Task {
     /// Shoal's own: the name of the node with the slot's volumes, if the task was placed elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_left_on: Option<String>,
+    /// Shoal's own: the changed unnamed volumes of the slot in whose place the task has got new ones.
+    pub renewed_volumes: Vec<RenewedVolume>,
+}
+
+/// An unnamed volume that was filled from an image with other files at its path.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RenewedVolume {
+    pub name: String,
+    /// Name of the node that keeps the volume.
+    pub node: String,
+    /// Path in the container.
+    pub path: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! The named volumes on the disks of a cluster's nodes. They are not Docker's cluster volumes (CSI).
+//! The volumes and bound paths on the disks of a cluster's nodes. They are not Docker's cluster volumes (CSI).
 
 use serde::{Deserialize, Serialize};
 use strum::{EnumIter, IntoEnumIterator, IntoStaticStr};
@@ -9,7 +9,11 @@ pub struct ClusterVolume {
     /// Stays the same in a move. Namesakes on other nodes have other ids.
     #[serde(rename = "ID")]
     pub id: String,
+    /// For a bind, the path on its node.
     pub name: String,
+    pub kind: DataKind,
+    /// The path of an unnamed volume in its container; empty for other kinds.
+    pub path: String,
     #[serde(rename = "NodeID")]
     pub node_id: String,
     /// Name of the node, which may have been removed.
@@ -37,6 +41,30 @@ pub struct ClusterVolume {
     pub standbys: Vec<VolumeStandby>,
     /// Time of the last backup; empty if the cluster knows of none.
     pub backed_up_at: String,
+}
+
+impl ClusterVolume {
+    /// Returns the words for the volume in a message, such as `volume rows`.
+    pub fn title(&self) -> String {
+        match self.kind {
+            DataKind::Named => format!("volume {}", self.name),
+            DataKind::Unnamed => format!("unnamed volume at {}", self.path),
+            DataKind::Bind => format!("bound path {}", self.name),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
+pub enum DataKind {
+    Unnamed,
+    Bind,
+    /// Also a kind of a newer daemon.
+    #[default]
+    #[serde(other)]
+    Named,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use http::Method;
 
 use crate::access::Action;
 use crate::error::ApiError;
+use crate::query;
 use crate::request::Request;
 use crate::response::Response;
 
@@ -50,8 +51,8 @@ impl<C> Router<C> {
         &self.0
     }
 
-    /// Returns the route for a path, and the values of the path's parameters. The path is
-    /// percent-decoded and has no version prefix.
+    /// Returns the route for a path, and the values of the path's parameters. The path comes from
+    /// [`decode_path`] and has no version prefix.
     pub(crate) fn find(&self, method: &Method, path: &str) -> Option<(&Route<C>, Vec<String>)> {
         let segments: Vec<&str> = path.strip_prefix('/')?.split('/').collect();
         self.0
@@ -62,6 +63,26 @@ impl<C> Router<C> {
                 let mut params = Vec::new();
                 matches(&pattern, &segments, &mut params).then_some((route, params))
             })
+            .map(|(route, params)| (route, decode_params(path, params)))
+    }
+}
+
+/// Start of the paths that name a bind. That name has slashes, so it stays encoded until the route is known.
+const OF_BIND: &str = "/shoal/v1/volumes/%2F";
+
+/// Prepares the path of a request for [`Router::find`].
+pub(crate) fn decode_path(raw: &str) -> String {
+    // Clients pass names of containers on with their slash, or end their base address with one.
+    match raw.contains(OF_BIND) {
+        true => raw.replace("//", "/"),
+        false => query::decode(raw, false).replace("//", "/"),
+    }
+}
+
+fn decode_params(path: &str, params: Vec<String>) -> Vec<String> {
+    match path.starts_with(OF_BIND) {
+        true => params.iter().map(|one| query::decode(one, false)).collect(),
+        false => params,
     }
 }
 
@@ -122,6 +143,17 @@ mod tests {
         assert_eq!(fit("/containers/{id}/json", "/containers/a/b/json"), None);
         assert_eq!(fit("/containers/{id}", "/containers/"), None);
         assert_eq!(fit("/info", "/info/more"), None);
+    }
+
+    #[test]
+    fn the_path_of_a_bind_is_one_parameter() {
+        let path = decode_path("/shoal/v1/volumes/%2Fsrv%2Fmy%20db/forget");
+        let params = fit("/shoal/v1/volumes/{name}/forget", &path).unwrap();
+        assert_eq!(decode_params(&path, params), ["/srv/my db"]);
+        assert_eq!(
+            decode_path("/containers/%2Fweb/json"),
+            "/containers/web/json"
+        );
     }
 
     #[test]

@@ -39,10 +39,10 @@ use crate::access::{self, Action, Caller, Directory, Peer};
 use crate::audit::{Auditor, Record, Target};
 use crate::body::RequestBody;
 use crate::error::ApiError;
-use crate::query::{self, Query};
+use crate::query::Query;
 use crate::request::Request;
 use crate::response::{self, Response};
-use crate::router::Router;
+use crate::router::{Router, decode_path};
 use crate::version::split_path;
 
 /// Maximum number of open connections per listener. Further connections wait in the kernel's queue.
@@ -370,8 +370,7 @@ impl<C: Directory> Server<C> {
         watch: BodyWatch,
         upgrade: Option<Upgrade>,
     ) -> Result<Response, ApiError> {
-        // Clients pass names of containers on with their slash, or end their base address with one.
-        let decoded = query::decode(request.uri().path(), false).replace("//", "/");
+        let decoded = decode_path(request.uri().path());
         let (version, path) = split_path(&decoded);
         let version = version.check()?;
         let method = request.method().clone();

@@ -3,33 +3,37 @@
 pub mod drain;
 mod measure;
 
-use shoal_api_types::{AwaitedTask, ClusterVolume, VolumeMove, VolumeStandby, VolumeState};
+use shoal_api_types::{
+    AwaitedTask, ClusterVolume, DataKind, VolumeMove, VolumeStandby, VolumeState,
+};
 use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::report::health::volume_urgency;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{self, State};
-use shoal_proto::object::{MovePhase, Service, StandbyCopy, TaskState, Usage, Volume};
+use shoal_proto::object::{MovePhase, Service, StandbyCopy, TaskState, Usage, Volume, VolumeKind};
 
 pub use measure::{Measurements, Sizes};
 
 fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
     let (state, reason) = volumes::state(store, volume);
     let failure = volume.move_failure.as_ref().map(|last| last.reason.clone());
-    let message = match (&volume.moving, &failure) {
-        (Some(moving), _) => step(moving.phase, &store.node_name(moving.to)),
-        (None, Some(failure)) if reason.is_empty() => format!("has not moved: {failure}"),
-        (None, _) => reason,
-    };
     let services = volumes::services(store, volume).into_iter();
+    let (kind, path) = match &volume.kind {
+        VolumeKind::Named => (DataKind::Named, String::new()),
+        VolumeKind::Unnamed(path) => (DataKind::Unnamed, path.clone()),
+        VolumeKind::Bind => (DataKind::Bind, String::new()),
+    };
 
     ClusterVolume {
         id: volume.id.to_string(),
         name: volume.name.clone(),
+        kind,
+        path,
         node_id: volume.node.to_string(),
         node: volume.node_name.to_string(),
         state: shown_state(state),
         urgency: volume_urgency(store, volume, state).into_str().to_owned(),
-        message,
+        message: message(store, volume, reason),
         services: services.map(|service| service.spec.name.clone()).collect(),
         is_needed: store.is_volume_needed(volume),
         is_confirmed: volume.is_confirmed(),
@@ -56,6 +60,15 @@ fn shown(store: &Store, volume: &Volume) -> ClusterVolume {
             .flatten()
             .map(|at| at.to_string())
             .unwrap_or_default(),
+    }
+}
+
+/// `reason` explains the volume's state, or is empty.
+fn message(store: &Store, volume: &Volume, reason: String) -> String {
+    match (&volume.moving, &volume.move_failure) {
+        (Some(moving), _) => step(moving.phase, &store.node_name(moving.to)),
+        (None, Some(failure)) if reason.is_empty() => format!("has not moved: {}", failure.reason),
+        (None, _) => reason,
     }
 }
 

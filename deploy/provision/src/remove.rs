@@ -1,6 +1,8 @@
 //! Decides whether the cluster can do without a node.
 
-use shoal_api_types::{BackupTarget, ClusterVolume, DrainedVolume, NeededImage, Node, VolumeState};
+use shoal_api_types::{
+    BackupTarget, ClusterVolume, DataKind, DrainedVolume, NeededImage, Node, VolumeState,
+};
 
 use crate::{is_manager, is_reachable, name_of};
 
@@ -55,7 +57,7 @@ pub fn check_data(
             .any(|one| one.volume.id == volume.id && one.obstacle.is_empty())
     };
     let stays = |volume: &&ClusterVolume| match volume.node_id == node.id {
-        true => volume.state != VolumeState::Copy && !will_move(volume),
+        true => !is_outdated(volume) && !will_move(volume),
         // The standby copy of a volume whose own node is lost may be the last one.
         false => {
             volume.state == VolumeState::Unavailable
@@ -66,11 +68,28 @@ pub fn check_data(
         }
     };
     let volumes = volumes.iter().filter(stays);
-    let volumes = volumes.map(|volume| format!("the volume {}", volume.name));
+    let volumes = volumes.map(describe);
 
     let targets = targets.iter().filter(|target| has_folder(node, target));
     let targets = targets.map(|target| format!("the backups in the target {}", target.name));
     only_copies(volumes.chain(targets))
+}
+
+/// Returns whether the node would delete the volume by itself.
+fn is_outdated(volume: &ClusterVolume) -> bool {
+    volume.state == VolumeState::Copy || volume.kind == DataKind::Unnamed && !volume.is_needed
+}
+
+/// Adds the name that commands take, or the cure that the refusal lacks.
+fn describe(volume: &ClusterVolume) -> String {
+    let title = volume.title();
+    match volume.kind {
+        DataKind::Named => format!("the {title}"),
+        DataKind::Unnamed => format!("the {title} ({})", volume.name),
+        DataKind::Bind => format!(
+            "the {title} (which cannot move: if it holds no data, mount it with :ro, or set --volume-affinity none)"
+        ),
+    }
 }
 
 /// Returns whether a target is a folder on this node.
@@ -156,6 +175,22 @@ mod tests {
             Ok(())
         );
         assert!(check_data(&Node::default(), &volumes[..1], &[], &[]).is_err());
+    }
+
+    #[test]
+    fn a_bind_holds_its_node_and_a_renewed_volume_does_not() {
+        let removal = |kind, is_needed| {
+            let volume = ClusterVolume {
+                kind,
+                is_needed,
+                ..ClusterVolume::default()
+            };
+            check_data(&Node::default(), &[volume], &[], &[])
+        };
+        assert_eq!(removal(DataKind::Unnamed, false), Ok(()));
+        assert!(removal(DataKind::Unnamed, true).is_err());
+        let refusal = removal(DataKind::Bind, true).unwrap_err();
+        assert!(refusal.to_string().contains(":ro"));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use shoal_engine::model::Filters;
 use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::constraint::all_match;
+use shoal_operations::tasks::renewed_volumes;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeState, Task, TaskState, TaskStatus};
 use shoal_proto::spec::Availability;
@@ -34,6 +35,7 @@ const FILTERS: &[&str] = &[
 fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
     let mut shown = model::Task {
         volume_affinity: store.tie_of(task),
+        renewed_volumes: renewed_volumes(store, task),
         job_iteration: jobs::iteration(store, task),
         desired_state: jobs::desired_state(store, task).to_string(),
         ..convert::task(task, |network| {

@@ -56,6 +56,9 @@ export interface Drain {
 export interface Volume {
   ID: string;
   Name: string;
+  /** A daemon of release 0.5 sends neither kind nor path. */
+  Kind?: "named" | "unnamed" | "bind";
+  Path?: string;
   NodeID: string;
   Node: string;
   State: string;

@@ -8,7 +8,7 @@ import { loaded, muted, notice } from "../parts/basics.js";
 import { ask, choice, field } from "../parts/dialog.js";
 import { h } from "../parts/html.js";
 import { table } from "../parts/table.js";
-import { progress } from "./volumes.js";
+import { label, progress } from "./volumes.js";
 
 /** @param {Node} node */
 export function drain({ ID, Name, Tasks }) {
@@ -53,9 +53,10 @@ function Outlook({ id }) {
 }
 
 /** @param {Volume} volume */
-function subject({ Name, SizeBytes, Services }) {
+function subject(volume) {
+  const { SizeBytes, Services } = volume;
   const size = SizeBytes === null ? "" : ` (${bytes(SizeBytes)})`;
-  return `Volume ${Name}${size} of ${Services.join(", ")}`;
+  return `Volume ${label(volume)}${size} of ${Services.join(", ")}`;
 }
 
 /** @param {{node: Node}} props */
@@ -67,7 +68,7 @@ export function DrainProgress({ node }) {
     // A daemon of release 0.5 repeats the volumes as tasks.
     const ids = new Set(Volumes.map((one) => one.ID));
     const tasks = Tasks.filter((task) => !ids.has(task.ID));
-    const rows = [...Volumes.map((one) => ({ ...one, Name: `Volume ${one.Name}` })), ...tasks];
+    const rows = [...Volumes.map((one) => ({ ...one, Name: `Volume ${label(one)}` })), ...tasks];
     if (rows.length === 0) return null;
 
     return table({

@@ -21,7 +21,7 @@ import {
 import { h, html } from "../parts/html.js";
 import { table } from "../parts/table.js";
 import { volumeActions } from "./volume/actions.js";
-import { progress, users, volumeTable } from "./volumes.js";
+import { label, progress, users, volumeTable } from "./volumes.js";
 
 /**
  * Without an `id`, a name that several nodes have leads to a list.
@@ -49,11 +49,11 @@ export function VolumePage({ name, id, nodes, role }) {
 
 /** @type {(volume: Volume, nodes: Node[], role?: string) => import("../parts/html.js").View} */
 function oneVolume(volume, nodes, role) {
-  const { Name, Node, NodeID, Services, Message, Move, BackedUpAt } = volume;
+  const { Node, NodeID, Services, Message, Move, BackedUpAt } = volume;
   const health = stateOf(volume);
 
   return [
-    pageHeader(Name, {
+    pageHeader(label(volume), {
       parent: link("Volumes", "volumes"),
       status: badge(health),
       text: [
@@ -72,10 +72,14 @@ function oneVolume(volume, nodes, role) {
         BackedUpAt && html`<small>${moment(BackedUpAt)}</small>`,
       ])}
     </div>`,
-    standbys(volume),
-    role === "viewer"
-      ? notice("idle", "A viewer may not list backups.")
-      : role && h(Backups, { volume }),
+    volume.Kind === "bind"
+      ? notice("idle", "A bound path neither moves nor is saved.")
+      : [
+          standbys(volume),
+          role === "viewer"
+            ? notice("idle", "A viewer may not list backups.")
+            : role && h(Backups, { volume }),
+        ],
   ];
 }
 

@@ -1,4 +1,4 @@
-// The named volumes of all nodes.
+// The volumes and bound paths of all nodes.
 
 /** @import { Progress, Volume } from "../api/types" */
 /** @import { View } from "../parts/html.js" */
@@ -22,7 +22,7 @@ import { table } from "../parts/table.js";
 export function VolumesPage() {
   const volumes = useResource("/shoal/v1/volumes?size=1", "", COSTLY_PAUSE_MS);
   return [
-    pageHeader("Volumes", { text: "Named volumes on the disks of the nodes" }),
+    pageHeader("Volumes", { text: "Volumes and bound paths on the disks of the nodes" }),
     loaded(volumes, (all) => volumeTable("All volumes", all)),
   ];
 }
@@ -34,9 +34,9 @@ export function volumeTable(title, volumes) {
     rows: urgentFirst(volumes, stateOf),
     whenEmpty: "No node has a named volume.",
     identify: (volume) => volume.ID,
-    search: (volume) => [volume.Name, volume.Node, volume.State, ...volume.Services],
+    search: (volume) => [label(volume), volume.Node, volume.State, ...volume.Services],
     columns: {
-      Name: ({ ID, Name }) => link(Name, "volumes", Name, ID),
+      Name: (volume) => link(label(volume), "volumes", volume.Name, volume.ID),
       State: (volume) => annotated(badge(stateOf(volume)), volume.Message && progress(volume)),
       Node: (volume) => link(volume.Node, "nodes", volume.NodeID),
       Size: ({ SizeBytes }) => (SizeBytes === null ? "–" : bytes(SizeBytes)),
@@ -45,6 +45,12 @@ export function volumeTable(title, volumes) {
       "Last backup": ({ BackedUpAt }) => (BackedUpAt ? ago(BackedUpAt) : muted("None")),
     },
   });
+}
+
+/** @param {Volume} volume */
+export function label({ Name, Kind, Path }) {
+  if (Kind === "unnamed") return `${Name.slice(0, 12)} (unnamed, at ${Path})`;
+  return Kind === "bind" ? `${Name} (bound path)` : Name;
 }
 
 /** @param {Volume} volume */

@@ -1,6 +1,7 @@
 //! The objects and names that belong to a deployer.
 //!
 //! An object belongs to the stack in its label. Volumes have no labels in the store, so they belong to a stack by their names.
+//! An unnamed volume belongs to the stack of its service.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
 use shoal_proto::object::stack::NAMESPACE_LABEL;
-use shoal_proto::object::{Service, UserRole, UserSpec, Volume};
+use shoal_proto::object::{Service, UserRole, UserSpec, Volume, VolumeKind};
 use shoal_proto::spec::{Labels, ServiceSpec};
 
 /// Label of a network, secret or config with the stacks that may use it, separated by commas, or `*` for all.
@@ -96,6 +97,14 @@ impl<'a> Deployer<'a> {
 
     /// Returns the stack to which the volumes of this name belong.
     pub fn volume(self, name: &str) -> Verdict<Scope<'a>> {
+        let owner = (self.store.volumes_named(name))
+            .filter(|volume| matches!(volume.kind, VolumeKind::Unnamed(_)))
+            .flat_map(|volume| &volume.users)
+            .find_map(|user| self.store.service_by_name(&user.service));
+        if let Some(service) = owner {
+            return self.member(&service.spec.labels);
+        }
+
         let stacks = self.user.stacks.iter();
         let longest = stacks
             .filter(|stack| name.starts_with(&format!("{stack}_")))

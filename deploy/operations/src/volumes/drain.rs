@@ -10,7 +10,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{State, state};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::rollout::Drain;
-use shoal_proto::object::{MoveCause, MoveFailure, Task, Volume};
+use shoal_proto::object::{MoveCause, MoveFailure, Task, Usage, Volume, VolumeKind};
 use shoal_proto::spec::VolumeAffinity;
 
 use super::{Measurements, Sizes};
@@ -44,7 +44,15 @@ fn obstacle(store: &Store, outlook: &Outlook) -> String {
         VolumeAffinity::Required => "stop until the node is active again",
         VolumeAffinity::Preferred | VolumeAffinity::None => "start elsewhere without this data",
     };
-    format!("cannot move, so its tasks {fate}: {reason}")
+    let text = format!("cannot move, so its tasks {fate}: {reason}");
+
+    let slots = store.slots_of_volume(volume);
+    let replicas = slots.filter(|(_, user)| user.slot != 0 && user.usage == Usage::Using);
+    let names = Vec::from_iter(replicas.map(|(_, user)| format!("{}.{}", user.service, user.slot)));
+    match outlook.affinity == VolumeAffinity::Required && !names.is_empty() {
+        true => format!("{text}; {} will wait", names.join(", ")),
+        false => text,
+    }
 }
 
 /// Returns whether a drain waits only for volumes that cannot move. The tasks and volumes are the remains of the drain.
@@ -58,6 +66,7 @@ pub fn is_stuck(
     let stays = |step: &Step| !has_deadline && matches!(step, Step::Volume(_) | Step::Last);
     let cannot_move = |volume: &Arc<Volume>| {
         volume.moving.is_none() && volume.move_failure.as_ref().is_some_and(is_lasting)
+            || volume.kind == VolumeKind::Bind
             || state(store, volume).0 == State::Unavailable
     };
 
@@ -91,6 +100,15 @@ mod tests {
     #[test]
     fn the_volume_of_a_lost_node_is_not_awaited() {
         assert!(is_stuck(&Store::new(), None, &[], &[Arc::default()]));
+    }
+
+    #[test]
+    fn a_bind_is_not_awaited() {
+        let bind = Volume {
+            kind: VolumeKind::Bind,
+            ..Volume::default()
+        };
+        assert!(is_stuck(&with_node(), None, &[], &[Arc::new(bind)]));
     }
 
     fn failed(cause: MoveCause, tries: usize) -> Arc<Volume> {

@@ -10,7 +10,7 @@ use shoal_engine::volume::CopyUsage;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Volume;
+use shoal_proto::object::{Volume, VolumeKind};
 use shoal_proto::volume::CopyState;
 
 use crate::remote::{FAN_OUT, fetch};
@@ -40,7 +40,10 @@ impl Measurements {
         );
         match sizes {
             Sizes::None => {}
-            Sizes::OfVolumes => nodes.extend(volumes.iter().map(|volume| volume.node)),
+            Sizes::OfVolumes => {
+                let measurable = volumes.iter().filter(|one| one.kind != VolumeKind::Bind);
+                nodes.extend(measurable.map(|one| one.node));
+            }
             Sizes::OfAllNodes => nodes.extend(store.nodes().map(|node| node.id)),
         }
         nodes.retain(|id| {

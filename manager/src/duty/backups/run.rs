@@ -10,6 +10,7 @@ use shoal_manager_core::data::backups::{Data, Subject, retention};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
+use shoal_proto::object::VolumeKind;
 use shoal_proto::object::backup::check::Extent;
 use shoal_proto::object::backup::order::{Item, Order, Source, WriteState};
 use shoal_proto::object::backup::{BackupRequest, Chore, Contents, RunNote};
@@ -103,7 +104,8 @@ impl Run<'_> {
                 };
                 // The dumps of a database that has begun anew must not displace those of the lost one.
                 let volumes = self.store.volumes_of_slot(&task.service_name, task.slot);
-                let own = volumes.filter(|one| Some(one.node) == task.node_id);
+                let own = volumes
+                    .filter(|one| Some(one.node) == task.node_id && one.kind != VolumeKind::Bind);
                 let key = String::from_iter(own.map(|one| one.id.to_string()));
                 let name = output_name(self.subject.service_name(), &self.subject.part);
                 (source, vec![pseudo_item(&name, &key)])

@@ -347,6 +347,7 @@ pub(crate) fn task<'a>(
         volumes: None,
         volume_affinity: None,
         data_left_on: task.data_left_on.as_deref().map(str::to_owned),
+        renewed_volumes: Vec::new(),
     }
 }
 
@@ -368,8 +369,10 @@ fn task_error(task: &Task) -> String {
         return error;
     };
     let separator = if error.is_empty() { "" } else { "; " };
+    let has_named = task.spec.container.has_local_volumes();
+    let kind = if has_named { "volume " } else { "" };
     format!(
-        "{error}{separator}data stayed on {node}, in volume {}",
+        "{error}{separator}data stayed on {node}, in {kind}{}",
         volume_names(task)
     )
 }

@@ -7,7 +7,7 @@ use shoal_api_types::{ClusterVolume, VolumeState};
 use shoal_engine::model::Filters;
 use shoal_manager_core::store::Store;
 use shoal_operations::rights::ownership::stack_of;
-use shoal_proto::object::Volume;
+use shoal_proto::object::{Volume, VolumeKind};
 
 use crate::error::ApiError;
 use crate::swarm::find;
@@ -119,6 +119,7 @@ impl Selection {
             store.volumes().collect()
         };
         found.retain(|one| self.nodes.have(one) && self.has_name(&one.name));
+        found.retain(|one| one.kind != VolumeKind::Bind || store.is_volume_needed(one));
         found.into_iter().cloned().collect()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use clap::Args;
-use shoal_api_types::{ClusterVolume, DrainStatus, DrainedTask};
+use shoal_api_types::{ClusterVolume, DataKind, DrainStatus, DrainedTask};
 use shoal_cli_client::context::Context;
 use shoal_proto::syntax::duration;
 use shoal_render::exit::fail;
@@ -139,7 +139,15 @@ fn step(volume: &ClusterVolume) -> Option<String> {
 fn obstacles(status: &DrainStatus, node: &str) -> String {
     let mut text = format!("{node} is not drained, because volumes cannot move:\n");
     for volume in &status.volumes {
-        text += &format!("  {}: {}\n", volume.name, cluster::line(volume).words);
+        let line = cluster::line(volume);
+        text += &match volume.kind {
+            DataKind::Named => format!("  {}: {}\n", volume.name, line.words),
+            DataKind::Unnamed => format!("  {}: {}\n", line.label, line.words),
+            DataKind::Bind => format!(
+                "  {}: if it holds no data, mount it with :ro, or set --volume-affinity none\n",
+                line.label
+            ),
+        };
     }
     format!(
         "{text}Remove the cause and drain again, or stop their tasks with \

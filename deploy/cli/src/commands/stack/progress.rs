@@ -14,6 +14,7 @@ use shoal_render::screen::{Line, Screen};
 use tokio::time::Instant;
 
 use crate::commands::service::progress::despite_outages;
+use crate::commands::tasks::data::renewals_in;
 use crate::commands::volume::cluster::move_lines;
 use crate::parse::duration;
 
@@ -46,7 +47,15 @@ impl WaitFlags {
         let state = if self.detach {
             "accepted"
         } else {
-            self.wait(context, name, revision).await?
+            let state = self.wait(context, name, revision).await?;
+            // The deployment has succeeded, so a failure to get its warnings must not fail the command.
+            match renewals_in(context, name).await {
+                Ok(warnings) => warnings.iter().for_each(output::note),
+                Err(error) => output::note(format!(
+                    "WARNING: cannot look for renewed volumes: {error:#}"
+                )),
+            }
+            state
         };
 
         if self.quiet {

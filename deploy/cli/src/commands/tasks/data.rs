@@ -1,26 +1,83 @@
 //! Tells the user when a command separates tasks from the data in their volumes.
 
-use shoal_api_types::{DrainedVolume, Node, Service, Task};
+use std::collections::BTreeMap;
+
+use shoal_api_types::{DataKind, DrainedVolume, Node, Service, Task};
 use shoal_cli_client::context::Context;
 use shoal_cli_client::{Filters, unless_missing};
-use shoal_render::output;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
+use shoal_render::{human, output};
 
 use crate::commands::volume::cluster::{self, sized};
 
-/// Returns a warning for each running task of a service that has left its data behind.
+fn is_wanted(task: &Task) -> bool {
+    matches!(task.desired_state.as_str(), "running" | "complete")
+}
+
+/// Returns warnings about the running tasks of a service that have left data behind, or have got new volumes.
 pub(crate) fn left_behind(service: &Service, tasks: &[Task]) -> Vec<String> {
     let name = &service.spec.name;
     let mut warnings = Vec::new();
-    let is_wanted = |task: &&Task| matches!(task.desired_state.as_str(), "running" | "complete");
-    for task in tasks.iter().filter(is_wanted) {
+    for task in tasks.iter().filter(|task| is_wanted(task)) {
         let slot = task.slot;
         if let Some(node) = &task.data_left_on {
             warnings.push(format!(
-                "WARNING: {name}.{slot} has moved, and the data in its volumes stayed on {node}"
+                "WARNING: {name}.{slot} has moved, and its data stayed on {node}"
             ));
         }
     }
+    warnings.extend(renewals(service, tasks));
     warnings
+}
+
+/// Returns one warning for each path at which tasks of the service have got new volumes.
+fn renewals(service: &Service, tasks: &[Task]) -> Vec<String> {
+    let own = tasks
+        .iter()
+        .filter(|task| task.service_id == service.id && is_wanted(task));
+    let mut by_path: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for volume in own.flat_map(|task| &task.renewed_volumes) {
+        let place = format!("{} on {}", volume.name, volume.node);
+        by_path.entry(&volume.path).or_default().push(place);
+    }
+
+    let mut warnings = Vec::new();
+    for (path, places) in by_path {
+        warnings.push(format!(
+            "WARNING: the new image of {} has other files at {}, so the task got a new volume. The changed one ({}) \
+             is kept for a week, and a rollback returns to it",
+            service.spec.name,
+            human::printable(path),
+            places.join(", ")
+        ));
+    }
+    warnings
+}
+
+/// Returns the warnings about new volumes for all services of a stack.
+pub(crate) async fn renewals_in(context: &Context, stack: &str) -> anyhow::Result<Vec<String>> {
+    let label = format!("{NAMESPACE_LABEL}={stack}");
+    let filters = Filters::default().with("label", &label);
+    let tasks: Vec<Task> = context
+        .client
+        .get("/tasks")
+        .filters(&filters)
+        .list()
+        .await?;
+    if tasks.iter().all(|task| task.renewed_volumes.is_empty()) {
+        return Ok(Vec::new());
+    }
+
+    let services: Vec<Service> = context
+        .client
+        .get("/services")
+        .filters(&filters)
+        .list()
+        .await?;
+    Ok(services
+        .iter()
+        .flat_map(|service| renewals(service, &tasks))
+        .collect())
 }
 
 /// Returns a warning for each needed volume of a removed node. A machine that has joined again has taken its volumes
@@ -43,8 +100,9 @@ pub(crate) async fn lost_with(context: &Context, node: &str) -> anyhow::Result<V
             (true, true) => String::new(),
         };
         warnings.push(format!(
-            "{node} has the volume {name} of {}: let the machine join again,{spare} or give the data up with \
+            "{node} has the {} of {}: let the machine join again,{spare} or give the data up with \
              'shoal volume forget {name} {node}'",
+            human::printable(&volume.title()),
             volume.services.join(", ")
         ));
     }
@@ -71,13 +129,46 @@ pub(crate) async fn announce_drain(
 
     for DrainedVolume { volume, obstacle } in volumes {
         let subject = format!("{} of {}", sized(&volume), volume.services.join(", "));
+        let opening = match volume.kind {
+            DataKind::Named => subject.replacen("volume", "Volume", 1),
+            DataKind::Unnamed | DataKind::Bind => format!("The {subject}"),
+        };
         output::note(if keeps_volumes {
-            format!("Volume {subject} stays, and its tasks stop until the node is active again.")
+            format!("{opening} stays, and its tasks stop until the node is active again.")
         } else if obstacle.is_empty() {
-            format!("Volume {subject} moves with its tasks.")
+            format!("{opening} moves with its tasks.")
         } else {
-            format!("WARNING: volume {subject} {obstacle}")
+            format!("WARNING: {subject} {obstacle}")
         });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api_types::RenewedVolume;
+
+    use super::*;
+
+    #[test]
+    fn replicas_share_one_warning_about_a_renewed_path() {
+        let task = |state: &str, node: &str| Task {
+            desired_state: state.to_owned(),
+            renewed_volumes: vec![RenewedVolume {
+                name: "old".to_owned(),
+                node: node.to_owned(),
+                path: "/app".to_owned(),
+            }],
+            ..Task::default()
+        };
+        let tasks = [
+            task("running", "w1"),
+            task("running", "w2"),
+            task("shutdown", "w3"),
+        ];
+
+        let warnings = left_behind(&Service::default(), &tasks);
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].contains("at /app") && warnings[0].contains("(old on w1, old on w2)"));
+    }
 }

@@ -35,11 +35,12 @@ pub(crate) fn size(bytes: u64) -> String {
     human::decimal_size3(bytes.cast_signed())
 }
 
-/// Returns the name of a volume, with its size if that is known.
+/// Returns the title of a volume, with its size if that is known.
 pub(crate) fn sized(volume: &ClusterVolume) -> String {
+    let title = human::printable(&volume.title());
     match volume.size_bytes {
-        Some(bytes) => format!("{} ({})", volume.name, size(bytes)),
-        None => volume.name.clone(),
+        Some(bytes) => format!("{title} ({})", size(bytes)),
+        None => title,
     }
 }
 
@@ -57,7 +58,7 @@ pub(super) fn message(volume: &ClusterVolume) -> String {
 
 pub(crate) fn line(volume: &ClusterVolume) -> Line {
     Line {
-        label: format!("volume {}", volume.name),
+        label: human::printable(&volume.title()),
         words: message(volume),
         bar: None,
     }
@@ -73,7 +74,7 @@ pub(crate) async fn move_lines(context: &Context, kind: &str, name: &str) -> Vec
     volumes.retain(|volume| volume.moving.is_some() || !volume.move_error.is_empty());
     // Replicas have namesakes on several nodes.
     let with_node = |volume: &ClusterVolume| Line {
-        label: format!("volume {} on {}", volume.name, volume.node),
+        label: format!("{} on {}", line(volume).label, volume.node),
         ..line(volume)
     };
     volumes.iter().map(with_node).collect()

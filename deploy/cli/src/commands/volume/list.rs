@@ -2,9 +2,10 @@
 
 use clap::Args;
 use serde_json::json;
-use shoal_api_types::{ClusterVolume, Volume, VolumeList};
+use shoal_api_types::{ClusterVolume, DataKind, Volume, VolumeList};
 use shoal_cli_client::Filters;
 use shoal_cli_client::context::Context;
+use shoal_render::human;
 use shoal_render::listing::{Listing, Row, row, with_labels};
 use shoal_render::order::natural;
 
@@ -29,6 +30,8 @@ const OF_CLUSTER: Listing = Listing {
     headers: &[
         ("ID", "ID"),
         ("Name", "VOLUME NAME"),
+        ("Kind", "KIND"),
+        ("Path", "PATH"),
         ("Node", "NODE"),
         ("Size", "SIZE"),
         ("Services", "USED BY"),
@@ -56,7 +59,7 @@ const WITH_MESSAGES: Listing = Listing {
   shoal volume ls --filter dangling=true
   shoal volume ls --cluster --filter node=w1")]
 pub(super) struct ListArgs {
-    /// List the named volumes of all nodes, with their sizes, services and states
+    /// List the volumes and bound paths of all nodes, with their sizes, services and states
     #[arg(long)]
     cluster: bool,
     /// With --cluster, also list the old and unfinished copies that moves have left
@@ -105,7 +108,7 @@ impl ListArgs {
             cluster::explained(context, request.decode().await).await?;
         volumes.sort_by_cached_key(|volume| (natural(&volume.name), natural(&volume.node)));
 
-        let has_messages = volumes.iter().any(|volume| !volume.message.is_empty());
+        let has_messages = volumes.iter().any(|volume| !remark(volume).is_empty());
         let listing = if volumes.iter().any(|volume| !copies(volume).is_empty()) {
             WITH_COPIES
         } else if has_messages {
@@ -144,10 +147,24 @@ fn copies(volume: &ClusterVolume) -> String {
     Vec::from_iter(backup.into_iter().chain(standbys)).join(", ")
 }
 
+/// Returns the message, after the kind of a volume that has no name of its own.
+fn remark(volume: &ClusterVolume) -> String {
+    let kind = match volume.kind {
+        DataKind::Named => String::new(),
+        DataKind::Unnamed => format!("unnamed, at {}", human::printable(&volume.path)),
+        DataKind::Bind => "bound path".to_owned(),
+    };
+    let mut parts = vec![kind, cluster::message(volume)];
+    parts.retain(|part| !part.is_empty());
+    parts.join("; ")
+}
+
 fn cluster_row(volume: &ClusterVolume) -> Row {
     row([
         ("ID", volume.id.clone()),
         ("Name", volume.name.clone()),
+        ("Kind", volume.kind.into_str().to_owned()),
+        ("Path", human::printable(&volume.path)),
         ("Node", volume.node.clone()),
         (
             "Size",
@@ -158,6 +175,6 @@ fn cluster_row(volume: &ClusterVolume) -> Row {
         ("Services", volume.services.join(", ")),
         ("State", volume.state.into_str().to_owned()),
         ("Copies", copies(volume)),
-        ("Message", cluster::message(volume)),
+        ("Message", remark(volume)),
     ])
 }

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use clap::Args;
-use shoal_api_types::{ClusterVolume, Promotion};
+use shoal_api_types::{ClusterVolume, DataKind, Promotion};
 use shoal_cli_client::context::Context;
 use shoal_render::prompt::confirm;
 use shoal_render::{human, output};
@@ -20,7 +20,7 @@ Example:
   shoal volume use data w1"
 )]
 pub(super) struct UseArgs {
-    /// Volume name
+    /// Volume name, or the path of a bind
     volume: String,
     /// Node name or ID
     node: String,
@@ -100,7 +100,7 @@ pub(super) struct ForgetArgs {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Volume name
+    /// Volume name, or the path of a bind
     volume: String,
     /// Node of the volume, if several nodes have one of this name; it may have been removed
     node: Option<String>,
@@ -118,18 +118,22 @@ impl ForgetArgs {
         let request = context.client.post(path + "/forget");
         request.query("node", &volume.node_id).done().await?;
         output::line(format!(
-            "Forgot the volume {} on {}.",
-            volume.name, volume.node
+            "Forgot the {} on {}.",
+            human::printable(&volume.title()),
+            volume.node
         ))
     }
 }
 
 fn loss(volume: &ClusterVolume) -> String {
     let mut text = format!(
-        "This gives up the data in the volume {} on {}.\n",
+        "This gives up the data in the {} on {}.\n",
         sized(volume),
         volume.node
     );
+    if volume.kind == DataKind::Bind {
+        return text + "Its services no longer wait for it. The files stay on the node.";
+    }
     if !volume.services.is_empty() {
         let services = volume.services.join(", ");
         text +=

@@ -12,6 +12,7 @@ import { progress } from "../volumes.js";
 
 /** @type {(volume: Volume, nodes: Node[]) => import("../../parts/html.js").View} */
 export function volumeActions(volume, nodes) {
+  if (volume.Kind === "bind") return null;
   return [
     volume.Move
       ? action("Cancel the move", () => cancelMove(volume))
