@@ -5,6 +5,7 @@
 
 mod containers;
 mod copies;
+mod data;
 mod drains;
 mod failed_specs;
 mod jobs;
@@ -33,6 +34,7 @@ use shoal_manager_core::store::Store;
 
 pub(crate) use containers::Overlaps;
 pub(crate) use copies::check_open_copies;
+pub(crate) use data::Data;
 pub(crate) use locks::check_lock;
 pub(crate) use memory::{check_daemons, check_peak};
 pub(crate) use messages::{Messages, check_all_told};

@@ -3,6 +3,7 @@
 //! The name of an image decides how its containers behave, see [`Fate`]. Containers outlive the daemon of
 //! their host, and exit when the host loses its power.
 
+pub(crate) mod mounts;
 pub(crate) mod volume_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +23,14 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
-use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
+use shoal_proto::spec::{Mount, Platform, PortConfig, ResourceAmount};
+use shoal_proto::volume::Found;
 use tokio::sync::watch;
 
 use crate::checks::revived;
 use crate::clock;
 use crate::volumes::{self, Ledger, Volumes};
+use mounts::{Moment, Mounts};
 use volume_disk::SimulatedVolumes;
 
 /// Exit code of a container whose host has lost its power.
@@ -81,6 +84,7 @@ struct Container {
     listens_by: Duration,
     /// Time and code of the exit. The time may lie in the future.
     exit: Option<(Duration, i32)>,
+    mounts: Mounts,
 }
 
 impl Container {
@@ -117,6 +121,14 @@ impl Container {
             }),
             None if self.runs > 0 => Observed::Running(self.status(None)),
             None => Observed::Created(self.status(None)),
+        }
+    }
+
+    /// Lets the program use its volumes and binds, if it runs.
+    fn write(&self, volumes: &Volumes, moment: Moment) {
+        if self.is_running() {
+            volumes.write(&self.task);
+            self.mounts.access(&self.task, volumes, moment);
         }
     }
 
@@ -164,9 +176,19 @@ impl Containers {
 
     /// Lets each running container write to its volumes. Containers also write when they start and stop.
     pub(crate) fn write(&self) {
-        for task in self.running() {
-            self.volumes().write(&task);
+        for container in self.all().values() {
+            container.write(self.volumes(), Moment::Running);
         }
+    }
+
+    /// Returns a task whose running container mounts a volume.
+    fn user_of(&self, name: &str) -> Option<Arc<Task>> {
+        let has_volume = |one: &&Container| {
+            one.mounts.has_unnamed(name) || volumes::names(&one.task).any(|own| own == name)
+        };
+        let containers = self.all();
+        let mut running = containers.values().filter(|one| one.is_running());
+        running.find(has_volume).map(|one| Arc::clone(&one.task))
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
@@ -207,7 +229,9 @@ impl Containers {
     }
 
     fn remove(&self, task: TaskId) {
-        self.all().remove(&task);
+        if let Some(container) = self.all().remove(&task) {
+            container.mounts.release(self.volumes());
+        }
         self.finish(task);
     }
 
@@ -236,8 +260,8 @@ impl Containers {
     /// Stops all containers, because the host shuts down. Their programs exit without an error.
     pub(crate) fn stop_all(&self) {
         self.0.is_ending.store(true, Ordering::Relaxed);
-        self.write();
         for container in self.all().values_mut() {
+            container.write(self.volumes(), Moment::Stop);
             container.interrupt(0);
         }
         self.0.ended.send_replace(());
@@ -310,6 +334,8 @@ pub(crate) struct Simulated {
     fate: Fate,
     /// Whether the agent has passed all secrets of the task.
     has_secrets: bool,
+    /// The findings at the last look.
+    seen: Box<[Found]>,
 }
 
 impl Simulated {
@@ -330,7 +356,8 @@ impl Simulated {
             return Err(Failure::not_found("a secret is missing"));
         }
 
-        self.engine.containers.volumes().mount(&self.task)?;
+        let volumes = self.engine.containers.volumes();
+        volumes.mount(&self.task)?;
         let mut containers = self.engine.containers.all();
         let container = containers.entry(self.task.id).or_insert_with(|| Container {
             task: Arc::clone(&self.task),
@@ -339,7 +366,9 @@ impl Simulated {
             is_interrupted: false,
             listens_by: Duration::MAX,
             exit: None,
+            mounts: Mounts::new(&self.task, volumes, &mut self.engine.random()),
         });
+        container.mounts.check_open(volumes)?;
         container.has_secrets = true;
         Ok(container.status(None))
     }
@@ -358,8 +387,10 @@ impl Simulated {
         let share: f64 = self.engine.random().random();
         let end = clock::elapsed() + Duration::from_secs(3).mul_f64(share);
 
-        self.engine.containers.volumes().write(&self.task);
+        let volumes = self.engine.containers.volumes();
+        volumes.write(&self.task);
         if let Some(container) = self.engine.containers.all().get_mut(&self.task.id) {
+            container.mounts.access(&self.task, volumes, Moment::Start);
             container.runs += 1;
             container.is_interrupted = false;
             container.listens_by = clock::elapsed() + LATEST_LISTENING;
@@ -404,6 +435,19 @@ impl Controller for Simulated {
         self.create()
     }
 
+    async fn await_predecessors(&mut self, is_wanted: &(dyn Fn(TaskId) -> bool + Sync)) {
+        let own = &self.task;
+        let is_predecessor = |other: &Arc<Task>| {
+            other.id != own.id
+                && other.service_name == own.service_name
+                && other.slot == own.slot
+                && !is_wanted(other.id)
+        };
+        while mounts::has_data(own) && self.engine.containers.running().iter().any(is_predecessor) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     async fn start(&mut self) -> Result<ContainerStatus, Failure> {
         self.await_start().await;
         match self.container() {
@@ -425,6 +469,11 @@ impl Controller for Simulated {
             violation.get_or_init(|| revived(&self.task, &self.engine.hostname));
         }
         self.launch()
+    }
+
+    async fn shares_data(&mut self) -> bool {
+        let mut all = self.task.spec.container.mounts.iter();
+        all.any(Mount::is_written_share)
     }
 
     async fn listens(&mut self) -> Option<bool> {
@@ -469,9 +518,7 @@ impl Controller for Simulated {
         let Some(container) = containers.get_mut(&self.task.id) else {
             return Ok(ContainerStatus::default());
         };
-        if container.is_running() {
-            self.engine.containers.volumes().write(&self.task);
-        }
+        container.write(self.engine.containers.volumes(), Moment::Stop);
         container.end(STOPPED);
         let code = container.exit_code();
         Ok(container.status(code))
@@ -492,7 +539,30 @@ impl Controller for Simulated {
     }
 
     fn volume_names(&self) -> Vec<String> {
-        volumes::names(&self.task).cloned().collect()
+        let offered = self.task.slot_volumes.iter().map(|one| one.source.clone());
+        volumes::names(&self.task).chain(offered).collect()
+    }
+
+    fn found(&self) -> Box<[Found]> {
+        let started = self.container().filter(|one| one.runs > 0);
+        let stored = || self.task.status.found.clone();
+        started.map_or_else(stored, |one| one.mounts.found.into())
+    }
+
+    async fn find_data(&mut self) -> bool {
+        let containers = &self.engine.containers;
+        if let Some(container) = containers.all().get_mut(&self.task.id) {
+            container.mounts.look(containers.volumes());
+        }
+
+        let found = self.found();
+        let has_grown = found.len() > self.seen.len();
+        self.seen = found;
+        has_grown
+    }
+
+    fn may_find_data(&self) -> bool {
+        mounts::may_find(&self.task, &self.seen)
     }
 
     fn ports(&self) -> Vec<PortConfig> {
@@ -561,6 +631,7 @@ impl Executor for Engine {
             engine: self.clone(),
             fate: Fate::of(&task.spec.container.image),
             has_secrets: dependencies.secrets.len() >= task.spec.container.secrets.len(),
+            seen: Box::default(),
             task,
         }
     }

@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Task;
 use shoal_proto::object::backup::order::Item;
+use shoal_proto::spec::Mount;
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Mark, Storage};
 use tokio::sync::Notify;
 
-use crate::checks::Violation;
+use crate::checks::{Data, Violation};
 
 /// The volumes that only single replicas with the affinity `follow` mount.
 pub(crate) const GUARDED: [&str; 2] = ["db-rows", "db-log"];
@@ -37,6 +38,9 @@ pub(crate) struct Ledger {
     pub(crate) acknowledged_at: Mutex<BTreeMap<Timestamp, u64>>,
     /// The standby copy or restored copy of each volume that was opened last.
     pub(crate) promoted: Mutex<BTreeMap<String, Promoted>>,
+    /// The stamp in each volume on shared storage.
+    pub(crate) shares: Mutex<Rows>,
+    pub(crate) data: Mutex<Data>,
     pub(crate) violation: OnceLock<Violation>,
 }
 
@@ -65,8 +69,11 @@ pub(crate) enum Spare {
 #[derive(Debug, Clone)]
 pub(crate) struct StoredCopy {
     pub(crate) report: CopyReport,
+    /// The number of writes in a guarded volume, and the stamp of the last write in others; see [`Data`].
     pub(crate) writes: u64,
     pub(crate) spare: Option<Spare>,
+    /// Whether the volume is unnamed, and not known to be changed. No report has it, and it goes with its container.
+    pub(crate) is_anonymous: bool,
 }
 
 impl StoredCopy {
@@ -81,6 +88,7 @@ impl StoredCopy {
             report,
             writes: 0,
             spare: None,
+            is_anonymous: false,
         }
     }
 
@@ -97,13 +105,22 @@ impl StoredCopy {
 pub(crate) struct Volumes {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) copies: Mutex<Vec<StoredCopy>>,
+    /// The stamp in each bound folder.
+    pub(crate) binds: Mutex<Rows>,
     pub(crate) changed: Notify,
     /// Held by the order that works on the spare copies.
     pub(crate) spares: tokio::sync::Mutex<()>,
 }
 
-pub(crate) fn names(task: &Task) -> impl Iterator<Item = &String> {
-    task.spec.container.mounts.iter().map(|mount| &mount.source)
+/// Expands the only template that the workload uses.
+pub(crate) fn source(mount: &Mount, slot: u64) -> String {
+    mount.source.replace("{{.Task.Slot}}", &slot.to_string())
+}
+
+/// Returns the names of the named volumes that a task has on its host.
+pub(crate) fn names(task: &Task) -> impl Iterator<Item = String> {
+    let mounts = task.spec.container.named_volumes();
+    mounts.map(|mount| source(mount, task.slot))
 }
 
 impl Volumes {
@@ -152,11 +169,11 @@ impl Volumes {
     /// Creates missing volumes, and refuses closed ones, as the engine does.
     pub(crate) fn mount(&self, task: &Task) -> Result<(), Failure> {
         for name in names(task) {
-            match self.visible(name).map(|copy| copy.report.state) {
+            match self.visible(&name).map(|copy| copy.report.state) {
                 Some(CopyState::Open) => {}
                 Some(_) => return Err(Failure::invalid(format!("volume {name} is closed"))),
                 None => {
-                    self.copies.lock().push(StoredCopy::empty(name));
+                    self.copies.lock().push(StoredCopy::empty(&name));
                     self.changed.notify_one();
                 }
             }
@@ -170,7 +187,7 @@ impl Volumes {
         let mut ledger = self.ledger.acknowledged.lock();
         for name in names(task).filter(|name| is_guarded(name)) {
             let acknowledged = ledger.entry(name.clone()).or_default();
-            match copies.iter_mut().find(|copy| copy.is_visible_as(name)) {
+            match copies.iter_mut().find(|copy| copy.is_visible_as(&name)) {
                 Some(copy) if copy.writes == *acknowledged => {
                     copy.writes += 1;
                     *acknowledged += 1;

@@ -1,5 +1,6 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
+pub(crate) mod data;
 mod databases;
 pub(crate) mod duties;
 mod encryption;
@@ -154,7 +155,7 @@ impl Workload {
     }
 
     async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
-        match random.random_range(0..27) {
+        match random.random_range(0..30) {
             0..7 => {
                 let _ = self.read(manager).await;
             }
@@ -180,7 +181,12 @@ impl Workload {
             24 => {
                 let _ = manager.control(stacks::request(random)).await;
             }
-            25.. => {
+            27.. => {
+                if let Some(request) = data::request(&manager.local(), random) {
+                    let _ = manager.control(request).await;
+                }
+            }
+            25 | 26 => {
                 if let Some(request) = databases::request(&manager.local(), random) {
                     let _ = manager.control(request).await;
                 }
@@ -321,6 +327,7 @@ impl Workload {
                 if let ServiceMode::Replicated { replicas } = &mut spec.mode {
                     *replicas = random.random_range(0..=most);
                 }
+                databases::allow_replicas(&store, spec);
             }),
             3 if !service.spec.mode.is_job() && random.random_bool(0.5) => {
                 update(service, |spec| match misfits::is_misfit(&spec.task) {
@@ -352,17 +359,23 @@ impl Workload {
     }
 
     /// Makes the cluster want a state that it can reach: all nodes are active, all specs fit, and all images work.
-    /// Returns the store after these changes.
+    /// A lost node is drained until its writer of shared storage is replaced. Returns the store after these changes.
     pub(crate) async fn ask_for_peace(&self, manager: &ManagerHandle) -> Result<Store, Failure> {
         let store = self.read(manager).await?;
         for node in store.nodes() {
-            if node.spec.availability != Availability::Active {
-                let request = make_available(node, Availability::Active);
-                manager.control(request).await?;
+            let wanted = match data::awaits(&store, node) && self.world.host_of(node.id).is_none() {
+                true => Availability::Drain,
+                false => Availability::Active,
+            };
+            if node.spec.availability != wanted {
+                manager.control(make_available(node, wanted)).await?;
             }
         }
 
-        for service in changeable(&store).filter(|one| !one.pending_delete) {
+        let services = store
+            .services()
+            .filter(|one| !duties::is_reserved(&one.spec));
+        for service in services.filter(|one| !one.pending_delete) {
             if service.spec.mode.is_job() {
                 if let Some(request) = jobs::pacify(&store, service) {
                     manager.control(request).await?;
@@ -382,7 +395,8 @@ impl Workload {
                 volume_affinity: service
                     .spec
                     .volume_affinity
-                    .filter(|_| databases::is_database(&service.spec)),
+                    .filter(|_| databases::is_database(&service.spec))
+                    .or(databases::loose_affinity(&service.spec)),
                 canaries: None,
                 rebalances: false,
                 ..service.spec.clone()
@@ -405,7 +419,7 @@ impl Workload {
 fn changeable(store: &Store) -> impl Iterator<Item = &Arc<Service>> {
     store
         .services()
-        .filter(|one| !duties::is_reserved(&one.spec))
+        .filter(|one| !duties::is_reserved(&one.spec) && !data::is_data_service(&one.spec.name))
 }
 
 fn update_cluster(cluster: &Cluster, spec: ClusterSpec) -> ControlRequest {
@@ -498,8 +512,9 @@ fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
     };
     rollouts::add_settings(&mut spec, random);
     if number >= 3 {
-        Arc::make_mut(&mut spec.task).container.mounts = vec![databases::mount("data")];
+        Arc::make_mut(&mut spec.task).container.mounts = vec![databases::mount(databases::SPREAD)];
         spec.volume_affinity = (number == 5).then_some(VolumeAffinity::Required);
+        databases::allow_replicas(store, &mut spec);
     }
     if random.random_bool(0.5) {
         spec.endpoint.ports = vec![PortConfig {

@@ -1,16 +1,18 @@
 //! Until its deadline, a drain stops a start-first task only after its successor, and a global task only after the
-//! other tasks. No more slots move at a time than the service allows.
+//! other tasks. A task that writes data stops first. No more slots move at a time than the service allows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_manager_core::store::change::Object;
 use shoal_manager_core::store::{Event, Store};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{MovePhase, Node, NodeState, Service, Task, TaskState};
 use shoal_proto::spec::{Availability, ServiceMode, UpdateOrder};
 
 use super::volumes::PLAN_AGE;
 use crate::checks::Violation;
+use crate::containers::mounts::has_data;
 
 /// Follows the changes of one history.
 #[derive(Debug, Default)]
@@ -91,9 +93,11 @@ fn fault(store: &Store, node: &Node, task: &Task) -> Option<&'static str> {
         return None;
     }
 
+    let writes_data = task.spec.container.has_local_volumes() || has_data(task);
+    let stops_first = writes_data && store.allows(Feature::Data);
     match service.spec.mode {
         ServiceMode::Replicated { .. }
-            if service.spec.update.as_ref()?.order == UpdateOrder::StartFirst =>
+            if !stops_first && service.spec.update.as_ref()?.order == UpdateOrder::StartFirst =>
         {
             let has_taken_over = |other: &Arc<Task>| {
                 let has_ended_before = other.status.state.is_terminal()

@@ -1,4 +1,4 @@
-//! A slot leaves its volumes only for a drained, removed or long lost node, and never in silence.
+//! A slot leaves its named volumes only for a drained, removed or long lost node, and never in silence.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use shoal_proto::object::{Node, NodeState, Standing, Task, TaskState, Volume};
 use shoal_proto::spec::{Availability, Mount, ServiceSpec, VolumeAffinity};
 
 use crate::checks::Violation;
+use crate::volumes::source;
 
 const WAIT: Duration = Duration::from_secs(120);
 /// Number of entries that may be committed between a plan and its own entry.
@@ -35,12 +36,12 @@ impl Volumes {
             after.standing != before.standing
                 && matches!(after.standing, Standing::Chosen | Standing::Forgotten)
         });
-        self.data.retain(|(service, _), home| {
+        self.data.retain(|(service, slot), home| {
             let mut mounts = store
                 .service(*service)
                 .into_iter()
                 .flat_map(|one| &one.spec.task.container.mounts);
-            if mounts.all(|mount| mount.source != before.name) {
+            if mounts.all(|mount| source(mount, *slot) != before.name) {
                 return true;
             }
             if let Some(after) = after.filter(|_| *home == before.node) {
@@ -70,7 +71,8 @@ impl Volumes {
                 }
                 _ => continue,
             };
-            let has_volume = task.slot().node().is_none() && !task.spec.container.mounts.is_empty();
+            let has_volume = task.slot().node().is_none()
+                && task.spec.container.named_volumes().next().is_some();
             let Some(node) = task.node_id.filter(|_| has_volume) else {
                 continue;
             };

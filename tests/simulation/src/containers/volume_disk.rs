@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::Containers;
 use crate::disk::Disk;
 use crate::network::Interface;
-use crate::volumes::{PROTECTED, Promoted, Spare, StoredCopy, names};
+use crate::volumes::{PROTECTED, Promoted, Spare, StoredCopy};
 
 /// Time for a change of a copy, and for a pass. It is longer than most containers need for their start.
 pub(crate) const WORK: Duration = Duration::from_millis(400);
@@ -35,11 +35,7 @@ pub(crate) struct SimulatedVolumes {
 }
 
 fn check_unused(containers: &Containers, name: &str) -> Result<(), Failure> {
-    let running = containers.running();
-    match running
-        .iter()
-        .find(|task| names(task).any(|one| one == name))
-    {
+    match containers.user_of(name) {
         Some(task) => Err(Failure::unavailable(format!("{} uses it", task.name()))),
         None => Ok(()),
     }
@@ -159,7 +155,8 @@ impl SimulatedVolumes {
 impl VolumeDisk for SimulatedVolumes {
     async fn copies(&self) -> Result<Vec<CopyReport>, Failure> {
         let copies = self.containers.volumes().copies.lock();
-        Ok(copies.iter().map(|copy| copy.report.clone()).collect())
+        let reported = copies.iter().filter(|copy| !copy.is_anonymous);
+        Ok(reported.map(|copy| copy.report.clone()).collect())
     }
 
     async fn changed(&self) {

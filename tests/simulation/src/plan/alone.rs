@@ -16,7 +16,7 @@ use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
-use shoal_proto::spec::{RestartCondition, SecretStorage, ServiceMode, VolumeAffinity};
+use shoal_proto::spec::{Mount, RestartCondition, SecretStorage, ServiceMode, VolumeAffinity};
 use tokio::time::sleep;
 
 use super::gap::separated;
@@ -55,9 +55,12 @@ struct Lone {
     has_rebooted: bool,
 }
 
+/// A task that writes to shared storage may have a successor that its node does not know.
 fn is_restarted(task: &Task) -> bool {
     let policy = task.spec.restart.as_ref();
+    let mut mounts = task.spec.container.mounts.iter();
     policy.is_none_or(|one| one.condition != RestartCondition::None && one.max_attempts == 0)
+        && !mounts.any(Mount::is_written_share)
 }
 
 /// Returns whether a task starts after a reboot. No volume moves or has a standby copy in this phase.
@@ -286,7 +289,7 @@ impl Run {
     }
 
     /// Sends requests until none is left.
-    async fn command_until(
+    pub(super) async fn command_until(
         &self,
         aim: &str,
         requests: fn(&Store) -> Vec<ControlRequest>,

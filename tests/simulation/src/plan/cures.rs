@@ -1,13 +1,17 @@
 //! The decisions about volumes that only an operator can make.
 
+use std::sync::Arc;
+
+use rand::RngExt;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::{Reason, wait_of};
 use shoal_proto::control::ControlRequest;
-use shoal_proto::object::{Standing, Volume};
+use shoal_proto::object::{Standing, Usage, Volume, VolumeKind};
 
 use super::Disaster;
-use super::run::Run;
+use super::run::{Run, SERVES_WITHIN};
 use crate::volumes::is_guarded;
+use crate::workload::data::{self, is_data_service};
 
 impl Run {
     /// Makes one decision, and fails if one was necessary. Only a disaster puts guarded data in question.
@@ -17,6 +21,62 @@ impl Run {
         let Some(request) = cure.or_else(|| choose_namesake(store)) else {
             return Ok(());
         };
+        self.decide(store, request).await
+    }
+
+    /// Returns to some of the data that the faults have left, and gives the rest up, as the problems advise. A
+    /// cluster that has just been upgraded gets its services with data now.
+    pub(super) async fn settle_data(&self) -> Result<(), String> {
+        let create = || async { self.send(data::create(&self.store()?)).await };
+        self.expect("create its data", SERVES_WITHIN, create)
+            .await?;
+
+        let returns = self.world.random("left data").random_bool(0.5);
+        let choose = || async {
+            let store = self.store()?;
+            let Some(volume) = left_data(&store).filter(|_| returns) else {
+                return Ok(());
+            };
+            let request = ControlRequest::UseVolume {
+                name: volume.name.clone(),
+                node: volume.node,
+            };
+            self.note_decision(&store, &request);
+            self.send(vec![request]).await
+        };
+        self.expect("return to its data", SERVES_WITHIN, choose)
+            .await?;
+        self.heal("the return to its data").await?;
+
+        let forget = || async {
+            let store = self.store()?;
+            match left_data(&store).map(|volume| volume.id) {
+                Some(id) => self.decide(&store, ControlRequest::ForgetVolume(id)).await,
+                None => Ok(()),
+            }
+        };
+        self.expect("give up its left data", SERVES_WITHIN, forget)
+            .await?;
+        self.heal("the end of its left data").await
+    }
+
+    /// Tells the checks which data the operator gives up.
+    fn note_decision(&self, store: &Store, request: &ControlRequest) {
+        let mut checked = self.world.ledger().data.lock();
+        match request {
+            ControlRequest::UseVolume { name, node } => checked.choose(name, *node),
+            ControlRequest::ForgetVolume(id) => {
+                if let Some(volume) = store.volume(*id) {
+                    checked.forget(&volume.name);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends a decision, and fails so that the caller looks again.
+    async fn decide(&self, store: &Store, request: ControlRequest) -> Result<(), String> {
+        self.note_decision(store, &request);
         let text = format!("the operator has to decide: {request:?}");
         self.world.event(&text);
         self.send(vec![request]).await?;
@@ -50,7 +110,9 @@ impl Run {
                     .all(|host| host.status().node_id != Some(volume.node));
                 // Until the host is missed, a task can come to a forgotten volume again.
                 let is_given_up = volume.standing == Standing::Forgotten && volume.users.is_empty();
-                if !is_lost || is_given_up || volume.moving.is_some() {
+                // The slot of an unnamed volume goes on by itself.
+                let holds = !matches!(volume.kind, VolumeKind::Unnamed(_));
+                if !is_lost || is_given_up || !holds || volume.moving.is_some() {
                     return None;
                 }
                 self.world.ledger().acknowledged.lock().remove(&name);
@@ -64,6 +126,14 @@ impl Run {
             _ => None,
         }
     }
+}
+
+/// Returns a volume or a bind that a service with default settings has left.
+fn left_data(store: &Store) -> Option<&Arc<Volume>> {
+    store.volumes().find(|volume| {
+        let mut users = volume.users.iter();
+        users.any(|user| user.usage == Usage::Left && is_data_service(&user.service))
+    })
 }
 
 /// Services with several replicas leave namesakes, between which a later single replica cannot choose.

@@ -141,6 +141,7 @@ impl Run {
 
     /// Continues the cluster on one manager while the others are off. Then they come back.
     async fn recover(&self, survivor: &Host, backup: Option<Backup>) -> Result<(), String> {
+        self.world.ledger().data.lock().pause();
         let is_restore = backup.is_some();
         let store = || survivor.manager().map(|manager| manager.local());
         let before = store().unwrap_or_default();

@@ -48,6 +48,7 @@ async fn watch_store(
         let store = manager.local();
         host.unlock_keys().note(&store);
         world.outside().messages.note_outboxes(&store);
+        world.ledger().data.lock().note_drains(&store);
         check_level(&host, &store)?;
         if manager.has_differences() {
             let text = format!("{} reports a manager with another state", host.name());
@@ -83,12 +84,24 @@ async fn watch_hosts(world: World) -> Result<(), Violation> {
             Some(leader) => {
                 let store = leader.local();
                 check_revivals(&hosts, &store)?;
-                overlaps.check(clock::elapsed(), &store, &running(&hosts))?;
+                let running = running(&hosts);
+                overlaps.check(clock::elapsed(), &store, &running)?;
+                let nodes = connected(&hosts);
+                world.ledger().data.lock().check(&store, &nodes, &running)?;
             }
-            None => overlaps.excuse(),
+            None => {
+                overlaps.excuse();
+                world.ledger().data.lock().excuse();
+            }
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns the nodes whose agents have a session.
+fn connected(hosts: &[Host]) -> Vec<NodeId> {
+    let connected = hosts.iter().filter(|host| host.is_connected());
+    connected.filter_map(|host| host.status().node_id).collect()
 }
 
 /// Returns the running containers of all hosts whose agents have a session.

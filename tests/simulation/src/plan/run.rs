@@ -19,11 +19,11 @@ use crate::checks::{
 };
 use crate::host::Host;
 use crate::network::Link;
-use crate::workload::Workload;
+use crate::workload::{Workload, data};
 use crate::world::World;
 
 /// Time after the last fault in which every manager answers again.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// Time in which everything runs as it should. Rolling updates of slow containers need minutes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(300);
 /// Time in which the other managers answer after the leader has failed, and the same for a killed leader
@@ -68,6 +68,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         return run.disturb_moves().await;
     }
 
+    run.command_until("create its data", data::create).await?;
     let first = &run.world.hosts()[0];
     let backup = first
         .ask_manager(|manager| async move { manager.backup().await })
@@ -85,6 +86,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         return Err("the cluster has forgotten a rotation of its root".to_owned());
     }
     run.check_files()?;
+    run.settle_data().await?;
     run.survive_gap().await?;
     let duties = match run.has_duties() {
         true => run.check_duties().await?,
@@ -95,6 +97,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         Some(disaster) => {
             run.suffer(disaster, backup).await?;
             run.heal(&format!("{disaster:?}")).await?;
+            run.world.ledger().data.lock().resume();
         }
         None => run.join(&run.add_host(LEVEL), first).await?,
     }

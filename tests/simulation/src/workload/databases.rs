@@ -7,11 +7,14 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
-use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffinity};
+use shoal_proto::level::Feature;
+use shoal_proto::spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumeAffinity, VolumeShare};
 
 use crate::volumes::GUARDED;
 
 pub(super) const DATABASE: &str = "db";
+/// The volume that random services and jobs share.
+pub(super) const SPREAD: &str = "data";
 const SERVICES: [(&str, &[&str]); 2] = [(DATABASE, &GUARDED), ("archiver", &[GUARDED[1]])];
 
 pub(super) fn is_database(spec: &ServiceSpec) -> bool {
@@ -24,6 +27,27 @@ pub(super) fn mount(name: &str) -> Mount {
         source: name.to_owned(),
         target: format!("/{name}"),
         ..Mount::default()
+    }
+}
+
+/// Returns the affinity with which several replicas leave the volumes of their nodes; `None` for other services.
+pub(super) fn loose_affinity(spec: &ServiceSpec) -> Option<VolumeAffinity> {
+    let mut mounts = spec.task.container.mounts.iter();
+    let spreads = spec.has_several_replicas() && mounts.any(|mount| mount.source == SPREAD);
+    spreads.then_some(VolumeAffinity::Preferred)
+}
+
+/// Gives several replicas one volume on each node. The previous level does that without a statement.
+pub(super) fn allow_replicas(store: &Store, spec: &mut ServiceSpec) {
+    let loose = loose_affinity(spec);
+    if loose.is_some() && store.allows(Feature::Data) {
+        spec.volume_share = Some(VolumeShare::PerNode);
+    }
+    if spec
+        .volume_affinity
+        .is_none_or(|own| own == VolumeAffinity::Preferred)
+    {
+        spec.volume_affinity = loose;
     }
 }
 
