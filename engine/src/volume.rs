@@ -37,6 +37,7 @@ mod discovery;
 mod drivers;
 mod durable;
 mod hidden;
+mod kept;
 pub(crate) mod name;
 mod needs;
 mod options;
@@ -68,6 +69,7 @@ fn without_passwords(options: &str) -> String {
 mod tests;
 
 use hidden::HiddenCopies;
+pub(crate) use kept::Filling;
 pub use needs::Needs;
 use needs::StoredNeeds;
 pub(crate) use plugin_volume::Lease;

@@ -44,12 +44,14 @@ mod layer;
 mod mount_id;
 mod rootfs;
 mod stack;
+mod tree;
 mod view;
 
 pub use copy::copy_contents;
 pub(crate) use copy::owner_on_host;
 pub use rootfs::MountedRoot;
 pub use stack::Origins;
+pub use tree::{Detail, tree_digest};
 
 pub(crate) use init::EMPTY as EMPTY_LAYER;
 

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
 use shoal_proto::object::backup::Hidden;
+use shoal_proto::volume::Found;
 
 /// Options of a container that only the cluster's executor can set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -17,6 +18,10 @@ pub struct InternalOptions {
     /// Variables as `NAME=value` that `docker inspect` does not show. They last only as long as the daemon runs.
     #[serde(skip)]
     pub secret_env: Vec<Hidden>,
+    /// Volumes that the container gets in place of new anonymous ones, if they fit its image. `None` if no slot will
+    /// keep its anonymous volumes.
+    #[serde(skip)]
+    pub slot_volumes: Option<Vec<Found>>,
     /// Cluster networks that the container connects to.
     pub attachments: Vec<ClusterAttachment>,
     /// Task that the container runs; `None` for a container outside the cluster's services.

@@ -281,7 +281,7 @@ fn volume_source(
         && !mount.no_copy
         && record.state.phase == super::lifecycle::Phase::Created
     {
-        fills::fill(inner, id, mount, &root)?;
+        fills::fill(inner, id, mount, &root, !mount.anonymous)?;
     }
 
     let attributes = [

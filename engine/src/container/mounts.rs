@@ -1,14 +1,15 @@
 //! Builds the list of a container's mounts from the options `-v`, `--mount` and `--volumes-from`
 //! and from the image's volumes.
 
-mod anonymous_data;
 pub(crate) mod docker_paths;
 pub(crate) mod fills;
 pub(crate) mod image_mounts;
 mod propagation;
 mod typed;
+pub(crate) mod unnamed;
 
 pub(crate) use typed::check_source;
+pub use unnamed::UnnamedVolumes;
 
 use std::path::Path;
 

@@ -151,8 +151,8 @@ pub struct MountRecord {
     /// Volume name; empty if the mount is not a volume.
     #[serde(default)]
     pub volume: String,
-    /// Whether the volume is anonymous and was created for this container. `docker rm --volumes`
-    /// and the option `--rm` remove such a volume together with the container.
+    /// Whether the volume is anonymous and belongs to this container. `docker rm --volumes`
+    /// and the option `--rm` remove such a volume together with the container, unless a slot keeps it.
     #[serde(default)]
     pub anonymous: bool,
     /// Absolute path in the container.

@@ -121,9 +121,10 @@ pub(super) fn replaced(name: &str) -> Failure {
 }
 
 impl Copies<'_> {
-    /// A service may also mount an anonymous volume by its name.
+    /// A slot may keep an anonymous volume, and a service may mount one by its name.
     fn is_named(&self, name: &str, known: &Known) -> bool {
         !known.record.is_anonymous()
+            || known.record.is_kept()
             || known.record.mark.is_some()
             || self.needs.has_volume(name, known)
     }

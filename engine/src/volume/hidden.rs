@@ -217,7 +217,9 @@ impl Copies<'_> {
 
 impl VolumeStore {
     /// Starts the week of each hidden copy that has become needless, and deletes the copies whose week is over.
+    /// Kept volumes expire likewise.
     pub(crate) fn expire_copies(&self) {
+        self.expire_kept();
         let keys = Vec::from_iter(self.inner.copies().hidden.keys().copied());
         for key in keys {
             if let Err(error) = self.inner.copies().expire(key) {

@@ -30,7 +30,7 @@ pub(super) struct Record {
     /// Whether the data came from another node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_moved: bool,
-    /// `None` until the copy is hidden and found to be needless.
+    /// `None` until a hidden copy or a kept volume is found to be needless.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expires_at: Option<Timestamp>,
     /// The time whose data a spare copy has; `None` unless the copy is whole and flushed.

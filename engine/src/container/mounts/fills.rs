@@ -18,8 +18,9 @@ pub(crate) fn fill(
     id: &str,
     mount: &MountRecord,
     directory: &Path,
+    is_durable: bool,
 ) -> Result<(), Failure> {
-    if inner.volumes.has_moved(&mount.volume) {
+    if inner.volumes.has_moved(&mount.volume) || inner.volumes.is_kept(&mount.volume) {
         return Ok(());
     }
     let fill = |directory: &Path| {
@@ -29,7 +30,7 @@ pub(crate) fn fill(
         let path = Path::new(&mount.destination);
         let copied = inner
             .snapshots
-            .copy_up(id, path, directory, &stage[..16], !mount.anonymous);
+            .copy_up(id, path, directory, &stage[..16], is_durable);
         copied.map_err(|failure| {
             let advice = format!("the option nocopy mounts {} without them", mount.volume);
             Failure::new(failure.kind, format!("{failure} ({advice})"))

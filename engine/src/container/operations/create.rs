@@ -12,7 +12,7 @@ use crate::container::config::{defaults, merge};
 use crate::container::instance::Container;
 use crate::container::launch::own_files;
 use crate::container::lifecycle::State;
-use crate::container::mounts::{self, fills, image_mounts};
+use crate::container::mounts::{self, fills, image_mounts, unnamed};
 use crate::container::network::{self, files, links};
 use crate::container::record::{MountKind, MountRecord, Record, names};
 use crate::container::{record, tell, validate};
@@ -460,6 +460,11 @@ fn make_volumes(
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     let id = record.id.clone();
+    let offers = record.internal.slot_volumes.take();
+    if let Some(offers) = &offers {
+        unnamed::adopt(inner, record, offers)?;
+    }
+
     for mount in record
         .mounts
         .iter_mut()
@@ -494,16 +499,23 @@ fn make_volumes(
         let destination = Path::new(&mount.destination);
         let copies = !mount.no_copy && !mounts::is_covered(mount, &record.host_config);
         if copies && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
-            fill_volume(inner, &id, mount)?;
+            // After a power cut, a partly filled volume would count as changed, and its slot would keep it.
+            let is_durable = !mount.anonymous || offers.is_some() && unnamed::may_keep(mount);
+            fill_volume(inner, &id, mount, is_durable)?;
         }
     }
 
     Ok(warnings)
 }
 
-fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), Failure> {
+fn fill_volume(
+    inner: &Arc<Inner>,
+    id: &str,
+    mount: &MountRecord,
+    is_durable: bool,
+) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
-    let filled = fills::fill(inner, id, mount, &directory);
+    let filled = fills::fill(inner, id, mount, &directory, is_durable);
     let unmounted = inner.volumes.unmount(&mount.volume, id);
     filled.and(unmounted)
 }

@@ -243,6 +243,9 @@ fn remove_from_disk(
         .mounts
         .retain(|mount| !anonymous.contains(&mount.volume));
     for volume in anonymous {
+        if inner.volumes.is_kept(&volume) {
+            continue;
+        }
         if inner.volumes.is_needed(&volume) {
             tracing::info!(volume, "keeping an anonymous volume that a service needs");
             continue;

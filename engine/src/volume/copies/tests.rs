@@ -1,3 +1,5 @@
+mod kept;
+
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
