@@ -12,7 +12,7 @@ use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::PortConfig;
 use shoal_proto::time::Timestamp;
-use shoal_proto::volume::MountSet;
+use shoal_proto::volume::{Found, MountSet};
 use tokio::sync::watch;
 
 use crate::assignments::{Dependencies, NetworkView};
@@ -230,8 +230,25 @@ pub trait Controller: Send + 'static {
     /// Returns the ports published in host mode, with the port numbers that the node selected.
     fn ports(&self) -> Vec<PortConfig>;
 
-    /// Returns the names of the local volumes that the container mounts, with their templates expanded.
+    /// Returns the names of the local volumes that the container mounts, with their templates expanded, and of
+    /// those that its slot offers.
     fn volume_names(&self) -> Vec<String>;
+
+    /// Returns the data that was found so far, beginning with the entries of the task's stored status.
+    fn found(&self) -> Box<[Found]> {
+        Box::default()
+    }
+
+    /// Returns whether [`Controller::find_data`] can add to [`Controller::found`], now or after the start.
+    fn may_find_data(&self) -> bool {
+        false
+    }
+
+    /// Looks once for the task's data, and keeps the unnamed volumes that are changed. Finds nothing if the container
+    /// has never started. Returns whether [`Controller::found`] has grown. The caller may drop the future.
+    fn find_data(&mut self) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
 
     /// Returns the volumes that look local in the task's spec, but are on shared storage.
     fn shared_mounts(&self) -> MountSet {

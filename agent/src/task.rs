@@ -1,5 +1,6 @@
 //! The actor of an assigned task. It executes the operations that [`life`] selects.
 
+mod data;
 pub mod life;
 mod listening;
 mod restart_delay;
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use self::data::Search;
 use self::life::{Life, Operation, Outcome};
 use self::listening::Listening;
 use self::restart_delay::RestartDelay;
@@ -82,18 +84,24 @@ struct Inputs {
     wanted: watch::Receiver<Wanted>,
     leaving: watch::Receiver<BTreeSet<TaskId>>,
     session: watch::Receiver<SessionInfo>,
+    /// The level that the actor knows; `None` if a change of the level does not matter.
+    level: Option<u32>,
     shutdown: CancellationToken,
 }
 
 impl Inputs {
     /// Waits for a change. Returns false if the agent stops.
     async fn changed(&mut self, is_held: bool) -> bool {
+        let level = self.level;
+        let matters = move |info: &SessionInfo| {
+            is_held && info.connected || level.is_some_and(|level| level != info.level)
+        };
         tokio::select! {
             biased;
             () = self.shutdown.cancelled() => false,
             changed = self.wanted.changed() => changed.is_ok(),
             Ok(()) = self.leaving.changed() => true,
-            true = async { self.session.wait_for(|info| info.connected).await.is_ok() }, if is_held => true,
+            true = async { self.session.wait_for(matters).await.is_ok() }, if is_held || level.is_some() => true,
         }
     }
 }
@@ -104,6 +112,7 @@ pub(crate) struct Actor<C> {
     life: Life,
     listening: Listening,
     starvation: Starvation,
+    search: Search,
     delay: RestartDelay,
     wanted: Wanted,
     is_leaving: bool,
@@ -127,10 +136,12 @@ impl<C: Controller> Actor<C> {
     ) -> Self {
         let mut life = first_life(&task, wanted.desired);
         life.has_run = stored.is_some();
+        let level = shared.session.borrow().level;
         Self {
             life,
             listening: Listening::new(task.awaits_port),
             starvation: Starvation::new(task.status.is_starving),
+            search: Search::new(&task, level),
             delay: RestartDelay::new(&task),
             wanted,
             is_leaving: false,
@@ -150,12 +161,15 @@ impl<C: Controller> Actor<C> {
             wanted,
             leaving: self.shared.local.leaving.subscribe(),
             session: self.shared.session.clone(),
+            level: None,
             shutdown: self.shared.shutdown.clone(),
         };
         let mut retry = self.shared.backoff();
         let mut is_reported = false;
         while !self.shared.shutdown.is_cancelled() {
             let is_news = self.follow(&mut inputs);
+            let is_news = self.follow_data(false).await || is_news;
+            inputs.level = self.watched_level();
             if self.wanted.forgotten && self.life.state.is_terminal() {
                 return self.remove().await;
             }
@@ -173,7 +187,7 @@ impl<C: Controller> Actor<C> {
                 Ok(()) => tokio::select! {
                     biased;
                     goes_on = inputs.changed(is_held), if operation.is_waiting() => Err(goes_on),
-                    outcome = self.carry_out(operation) => Ok(outcome),
+                    outcome = self.carry_out_and_look(operation) => Ok(outcome),
                 },
                 Err(goes_on) => Err(goes_on),
             };
@@ -255,6 +269,11 @@ impl<C: Controller> Actor<C> {
             );
         }
 
+        let is_new = matches!(
+            operation,
+            Operation::Observe | Operation::Start | Operation::Restart
+        );
+        let is_news = self.follow_data(is_new).await || is_news;
         let is_news = std::mem::take(&mut self.is_outdated) || is_news;
         self.publish(is_news).await;
         if self.life.has_run && self.run.is_none() {
@@ -455,7 +474,7 @@ impl<C: Controller> Actor<C> {
 
     fn report(&self) {
         let life = &self.life;
-        if life.is_held() {
+        if life.is_held() || self.withholds_status() {
             return;
         }
 
@@ -473,6 +492,7 @@ impl<C: Controller> Actor<C> {
             is_starving: life.state == TaskState::Running && self.starvation.is_present(),
             has_shared_volumes: self.controller.has_shared_volumes(),
             shared_mounts: self.controller.shared_mounts(),
+            found: self.controller.found(),
             restarts: life.restarts,
             first_run: self
                 .run

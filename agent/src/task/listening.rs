@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::executor::{Controller, End};
 
@@ -42,6 +42,8 @@ pub(crate) struct Listening {
     listens: Option<bool>,
     /// `None` before the first look.
     since: Option<Instant>,
+    /// Time of the next look at a running task, which outlasts a dropped wait; `None` unless a pause has begun.
+    due: Option<Instant>,
 }
 
 impl Listening {
@@ -50,6 +52,7 @@ impl Listening {
             is_awaited,
             listens: Some(false),
             since: None,
+            due: None,
         }
     }
 
@@ -104,7 +107,8 @@ impl Listening {
         controller: &mut impl Controller,
     ) -> Result<Option<End>, Failure> {
         while self.listens == Some(false) {
-            let is_time = tokio::time::sleep(self.pause(RUNNING_PAUSES));
+            let next = Instant::now() + self.pause(RUNNING_PAUSES);
+            let is_time = sleep_until(*self.due.get_or_insert(next));
             tokio::select! {
                 biased;
                 end = controller.wait() => return end.map(Some),
@@ -112,6 +116,7 @@ impl Listening {
             }
 
             self.listens = controller.listens().await;
+            self.due = None;
             if self.is_seen() {
                 return Ok(None);
             }

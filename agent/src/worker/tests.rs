@@ -1,6 +1,7 @@
 //! Tests of the worker and its actors with a simulated engine and paused time.
 
 mod alone;
+mod data;
 mod requests;
 
 use std::collections::HashMap;
@@ -16,6 +17,7 @@ use shoal_proto::object::{
     ContainerStatus, NetworkAttachment, NodeDescription, TaskState, TaskStatus,
 };
 use shoal_proto::spec::PortConfig;
+use shoal_proto::volume::Found;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
@@ -42,6 +44,7 @@ struct Pretended {
     /// Time from which containers listen; `None` if the engine cannot tell.
     listens_at: Mutex<Option<Instant>>,
     has_health_check: Mutex<bool>,
+    volume: Mutex<data::Volume>,
 }
 
 impl Pretended {
@@ -149,6 +152,15 @@ impl Controller for PretendedController {
     }
     fn volume_names(&self) -> Vec<String> {
         vec!["data".to_owned()]
+    }
+    fn found(&self) -> Box<[Found]> {
+        self.engine.volume.lock().found()
+    }
+    fn may_find_data(&self) -> bool {
+        self.engine.volume.lock().may_be_found()
+    }
+    async fn find_data(&mut self) -> bool {
+        self.engine.volume.lock().look()
     }
     fn ports(&self) -> Vec<PortConfig> {
         Vec::new()

@@ -8,6 +8,7 @@
 //! checks the image's label.
 
 mod container_spec;
+mod data;
 mod host_ports;
 pub(crate) mod open_requests;
 mod predecessors;
@@ -31,10 +32,11 @@ use shoal_proto::object::cause::Cause;
 use shoal_proto::object::template::Values;
 use shoal_proto::object::{ContainerStatus, Task};
 use shoal_proto::spec::{PortConfig, PublishMode, RestartCondition};
-use shoal_proto::volume::MountSet;
+use shoal_proto::volume::{Found, MountSet};
 use tokio::sync::watch;
 
 use self::container_spec::{create_request, files};
+use self::data::FoundData;
 use crate::images::claims::Claim;
 use crate::images::pulls::Pulls;
 use crate::network::Networks;
@@ -102,6 +104,7 @@ pub(crate) struct TaskController {
     pid: u32,
     ports: Vec<PortConfig>,
     shared_mounts: MountSet,
+    data: FoundData,
     has_told_delivery: bool,
     _claim: Claim,
 }
@@ -109,6 +112,7 @@ pub(crate) struct TaskController {
 impl TaskController {
     pub(crate) fn new(shared: Arc<Shared>, task: Arc<Task>, dependencies: Dependencies) -> Self {
         shared.pulls.used.note(&task.spec.container.image);
+        let data = FoundData::of(&task);
         let claim = shared.pulls.claims.add(&task.spec.container);
         Self {
             shared,
@@ -119,6 +123,7 @@ impl TaskController {
             pid: 0,
             ports: Vec::new(),
             shared_mounts: MountSet::default(),
+            data,
             has_told_delivery: false,
             _claim: claim,
         }
@@ -157,6 +162,7 @@ impl TaskController {
         let hostname = shoal_engine::options::host_name();
         let values = self.values(&hostname);
         let mut request = create_request(&self.task, &self.dependencies, &networks, &values)?;
+        request.internal.slot_volumes = self.offers();
         let machine = protection::Machine::of(&self.shared.engine);
         protection::add(&mut request.host_config, &self.task, machine);
         let host = self.shared.engine.networks();
@@ -516,7 +522,22 @@ impl Controller for TaskController {
 
     fn volume_names(&self) -> Vec<String> {
         let hostname = shoal_engine::options::host_name();
-        crate::storage::volumes::local_names(&self.values(&hostname))
+        let mut names = crate::storage::volumes::local_names(&self.values(&hostname));
+        let offers = self.offers().into_iter().flatten();
+        names.extend(offers.map(|offer| offer.source));
+        names
+    }
+
+    fn found(&self) -> Box<[Found]> {
+        self.data.found.as_slice().into()
+    }
+
+    fn may_find_data(&self) -> bool {
+        self.data.may_grow()
+    }
+
+    async fn find_data(&mut self) -> bool {
+        self.look_for_data().await
     }
 
     fn has_shared_volumes(&self) -> bool {

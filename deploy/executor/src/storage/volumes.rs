@@ -1,12 +1,14 @@
 //! Finds out where the volumes of a task keep their data.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use shoal_engine::Engine;
 use shoal_proto::object::template::Values;
-use shoal_proto::spec::{MountKind, is_on_own_disk, is_shared_file_system};
-use shoal_proto::volume::MountSet;
+use shoal_proto::spec::{Mount, MountKind, is_on_own_disk, is_shared_file_system, is_system_path};
+use shoal_proto::volume::{Found, FoundKind, MountSet};
 
 /// A path that takes longer to resolve is on a file server that does not answer.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(2);
@@ -70,19 +72,66 @@ pub(crate) async fn shares_data(engine: &Engine, values: &Values<'_>) -> bool {
         let device = options.get("device").map(PathBuf::from);
         written.extend(device.filter(|path| !mount.read_only && path.is_absolute()));
     }
-    if written.is_empty() {
-        return false;
-    }
 
-    let lookup = tokio::task::spawn_blocking(move || -> std::io::Result<bool> {
+    let sources = join_all(written.into_iter().map(look_up)).await;
+    let is_local = |source: &io::Result<Source>| source.as_ref().is_ok_and(|one| !one.is_shared);
+    !sources.iter().all(is_local)
+}
+
+/// Returns the binds of the task that are data. A doubt counts as shared.
+pub(crate) async fn written_binds(values: &Values<'_>) -> Vec<Found> {
+    let mut lookups = Vec::new();
+    for mount in &values.task.spec.container.mounts {
+        lookups.push(written_bind(values, mount));
+    }
+    join_all(lookups).await.into_iter().flatten().collect()
+}
+
+async fn written_bind(values: &Values<'_>, mount: &Mount) -> Option<Found> {
+    if !mount.is_written_bind() {
+        return None;
+    }
+    let source = values.expand(&mount.source).ok()?;
+    let target = values.expand(&mount.target).ok()?;
+    let kind = bind_kind(look_up(PathBuf::from(&source)).await)?;
+    Some(Found {
+        kind,
+        source,
+        target,
+    })
+}
+
+/// Returns `None` if a bind of this source is no data.
+fn bind_kind(source: io::Result<Source>) -> Option<FoundKind> {
+    match source {
+        Ok(source) if !source.is_data => None,
+        Ok(source) if !source.is_shared => Some(FoundKind::Bind),
+        Err(error) if shoal_engine_sys::fs::is_missing(&error) => None,
+        Ok(_) | Err(_) => Some(FoundKind::SharedBind),
+    }
+}
+
+/// The file to which a path of the host leads.
+struct Source {
+    /// Whether the file is a folder or a regular file outside of the system's paths.
+    is_data: bool,
+    is_shared: bool,
+}
+
+async fn look_up(path: PathBuf) -> io::Result<Source> {
+    let lookup = tokio::task::spawn_blocking(move || -> io::Result<Source> {
         let table = std::fs::read("/proc/self/mounts")?;
-        let table = String::from_utf8_lossy(&table);
-        let paths = written.iter().map(|path| path.canonicalize());
-        let paths = paths.collect::<Result<Vec<_>, _>>()?;
-        Ok(paths.iter().any(|path| reaches_shared_mount(&table, path)))
+        let path = path.canonicalize()?;
+        let file = path.metadata()?;
+        Ok(Source {
+            is_data: (file.is_dir() || file.is_file()) && !is_system_path(&path.to_string_lossy()),
+            is_shared: reaches_shared_mount(&String::from_utf8_lossy(&table), &path),
+        })
     });
-    let found = tokio::time::timeout(LOOKUP_LIMIT, lookup).await;
-    !matches!(found, Ok(Ok(Ok(false))))
+    match tokio::time::timeout(LOOKUP_LIMIT, lookup).await {
+        Ok(ended) => ended.map_err(io::Error::other)?,
+        Err(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
 }
 
 /// Returns whether a path lies on a shared file system, or has one below it. `table` lists the mounts of the host.
@@ -103,6 +152,24 @@ fn reaches_shared_mount(table: &str, path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_binds_of_folders_and_regular_files_are_data() {
+        let host = tempfile::tempdir().unwrap();
+        let path = |name: &str| host.path().join(name);
+        std::fs::write(path("file"), "").unwrap();
+        std::os::unix::fs::symlink("/proc", path("link")).unwrap();
+        let _socket = std::os::unix::net::UnixListener::bind(path("socket")).unwrap();
+        for name in ["", "file"] {
+            assert!(bind_kind(look_up(path(name)).await).is_some(), "{name}");
+        }
+        for name in ["link", "socket", "missing"] {
+            assert_eq!(bind_kind(look_up(path(name)).await), None, "{name}");
+        }
+
+        let hung = bind_kind(Err(io::ErrorKind::TimedOut.into()));
+        assert_eq!(hung, Some(FoundKind::SharedBind));
+    }
 
     #[test]
     fn a_bind_is_shared_if_it_reaches_a_network_file_system() {

@@ -18,7 +18,7 @@ pub(crate) async fn wait(
     let name = task.name();
     let mut in_the_way = holders(engine, task, is_wanted);
     in_the_way.extend(resource_holders(engine, task));
-    if task.spec.container.writes_data() {
+    if task.spec.container.writes_data() || !task.slot_volumes.is_empty() {
         let mut others = engine.list_task_containers();
         others.retain(|other| other.phase.is_running() && other.task != task.id);
         let tasks: Vec<_> = others
