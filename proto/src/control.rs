@@ -38,6 +38,9 @@ pub enum ControlRequest {
     ImportService {
         spec: Box<ServiceSpec>,
         ended: Vec<EndedTask>,
+        /// The number of replicas at the end of the import; `None` if the spec has it already.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        final_replicas: Option<u64>,
     },
     UpdateService {
         id: ServiceId,

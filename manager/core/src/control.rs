@@ -154,9 +154,11 @@ pub fn plan_request(
     let now = context.now;
     match request {
         ControlRequest::CreateService(spec) => service::create(store, spec, ids, now),
-        ControlRequest::ImportService { spec, ended } => {
-            import::service(store, spec, ended, ids, now)
-        }
+        ControlRequest::ImportService {
+            spec,
+            ended,
+            final_replicas,
+        } => import::service(store, spec, ended, *final_replicas, ids, now),
         ControlRequest::UpdateService { id, version, spec } => {
             service::update(store, *id, *version, spec, now)
         }

@@ -234,7 +234,11 @@ pub(crate) async fn import(context: Arc<Context>, mut request: Request) -> Answe
         None,
     )?);
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
-    let change = ControlRequest::ImportService { spec, ended };
+    let change = ControlRequest::ImportService {
+        spec,
+        ended,
+        final_replicas: body.final_replicas,
+    };
     send_new(&cluster, request, change).await
 }
 

@@ -25,12 +25,15 @@ pub(super) fn service(
     store: &Store,
     spec: &ServiceSpec,
     ended: &[EndedTask],
+    final_replicas: Option<u64>,
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
     validate::imported_service(spec, store)?;
     let (mut service, reply) = new_service(store, spec, ids, now)?;
     service.inherited = store.inheritance(&service);
+    service.inherited.is_per_node |=
+        final_replicas > Some(1) && store.common_names(spec).next().is_some();
     if service.spec.mode.is_job() {
         job::mark_imported(&mut service);
     }

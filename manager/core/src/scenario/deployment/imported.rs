@@ -35,6 +35,7 @@ fn import(world: &mut World, spec: ServiceSpec, ended: &[EndedTask]) -> Result<S
     let request = ControlRequest::ImportService {
         spec: Box::new(spec),
         ended: ended.to_vec(),
+        final_replicas: None,
     };
     match world.request(request)? {
         ControlResponse::Service(service, _) => Ok(service.id),
