@@ -83,6 +83,11 @@ impl RemoteImage {
         self.new.target.digest
     }
 
+    /// Returns the configuration of the image for the wanted platform.
+    pub fn config(&self) -> &[u8] {
+        &self.new.config
+    }
+
     /// Returns the digests of the unpacked layers, starting with the lowest.
     pub fn layers(&self) -> Vec<Digest> {
         self.new.layers.iter().map(|(_, layer)| *layer).collect()

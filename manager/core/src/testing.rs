@@ -420,6 +420,9 @@ impl World {
                     if self.fate(task) == Fate::NoImage && state == TaskState::Rejected {
                         status.error = "No such image: web:2: not found".to_owned();
                     }
+                    if matches!(state, TaskState::Running | TaskState::Complete) {
+                        status.found = volumes::found(task);
+                    }
                     if state == TaskState::Failed {
                         status.error = "task: non-zero exit (1)".to_owned();
                     }

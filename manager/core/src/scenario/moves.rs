@@ -1,11 +1,14 @@
 //! Volumes that move with their tasks.
 
+mod binds;
 mod drains;
 mod failures;
 mod groups;
 mod property;
 mod stacks;
+mod unnamed;
 mod updates;
+mod writers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +16,15 @@ use std::time::Duration;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::rollout::Steering;
-use shoal_proto::object::{MovePhase, Volume};
+use shoal_proto::object::{MovePhase, TaskState, Volume};
 use shoal_proto::spec::{
-    Mount, MountKind, RestartCondition, RestartPolicy, ServiceSpec, VolumeAffinity,
+    Mount, MountKind, RestartCondition, RestartPolicy, ServiceSpec, UpdateOrder, VolumeAffinity,
 };
 
 use crate::cluster::images::may_load;
 use crate::report::incident::{Incident, incidents};
-use crate::testing::{Disks, Link, World, replicated, with_task};
+use crate::report::trouble::data;
+use crate::testing::{Disks, Link, World, image, replicated, with_task};
 
 const PHASES: [MovePhase; 3] = [
     MovePhase::Copying,
@@ -64,6 +68,10 @@ fn never_restart(spec: &mut ServiceSpec) {
     });
 }
 
+fn start_first(spec: &mut ServiceSpec) {
+    spec.update.get_or_insert_default().order = UpdateOrder::StartFirst;
+}
+
 fn prefer(spec: &mut ServiceSpec) {
     spec.volume_affinity = Some(VolumeAffinity::Preferred);
 }
@@ -95,6 +103,53 @@ impl Site {
         let id = self.world.create(spec);
         self.world.run();
         id
+    }
+
+    /// Returns a site whose service has only default settings.
+    fn plain(change: impl FnOnce(&mut ServiceSpec)) -> Self {
+        Self::with(|db| {
+            *db = replicated("db", 1);
+            change(db);
+        })
+    }
+
+    /// Updates the database while its node is the busiest one.
+    fn release(&mut self, name: &str) -> String {
+        let mut neighbour = replicated("neighbour", 5);
+        constrain(&mut neighbour, "node.hostname==n1");
+        drop(self.ask(ControlRequest::CreateService(Box::new(neighbour))));
+        self.world.run();
+        self.world.pass(1);
+        self.world.update(self.db, |spec| image(spec, name));
+        self.after(60)
+    }
+
+    /// Returns the details of the troubles with data.
+    fn troubles(&self) -> String {
+        let all = data::all(&self.world.store).into_iter();
+        Vec::from_iter(all.map(|one| one.detail)).join("; ")
+    }
+
+    /// Returns the highest number of the database's tasks that have run at a time in an update with start-first.
+    fn overlap(&mut self) -> usize {
+        self.world.pass(1);
+        self.world.update(self.db, |spec| {
+            start_first(spec);
+            Arc::make_mut(&mut spec.task).force_update += 1;
+        });
+        let mut most = 0;
+        for _ in 0..20 {
+            self.world.settle();
+            let tasks = self.world.store.tasks_of_service(self.db);
+            let may_run = tasks.filter(|task| {
+                task.desired_state == TaskState::Running || task.status.state == TaskState::Running
+            });
+            most = most.max(may_run.count());
+            self.world.agents();
+            self.world.pass(5);
+        }
+        assert_eq!(self.world.update_state(self.db), "completed");
+        most
     }
 
     fn disks(&mut self) -> &mut Disks {

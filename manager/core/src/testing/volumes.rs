@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Task, TaskState};
 use shoal_proto::volume::{
-    CopyReport, CopyState, Duty, Mark, Origin, Outcome, Storage, Transfer, TransferReport,
-    VolumeRecord, VolumeReport,
+    CopyReport, CopyState, Duty, Found, FoundKind, Mark, Origin, Outcome, Storage, Transfer,
+    TransferReport, VolumeRecord, VolumeReport,
 };
 
 use crate::store::Store;
@@ -35,6 +35,40 @@ pub(crate) struct Disks {
     pub(crate) copies: BTreeMap<(NodeId, String), DiskCopy>,
     pub(crate) link: Link,
     pub(crate) storage: Storage,
+}
+
+/// Returns what a node finds in a task that has started. `/mnt` is on NFS. The name of an unnamed volume begins with the
+/// major version of the images that have its files, such as 1 for `web:1` and `web:1.1`.
+pub(super) fn found(task: &Task) -> Box<[Found]> {
+    let container = &task.spec.container;
+    let binds = container.mounts.iter().filter(|one| one.is_written_bind());
+    let mut all = Vec::from_iter(binds.map(|mount| Found {
+        kind: match mount.source.starts_with("/mnt") {
+            true => FoundKind::SharedBind,
+            false => FoundKind::Bind,
+        },
+        source: mount.source.clone(),
+        target: mount.target.clone(),
+    }));
+    for offer in &task.slot_volumes {
+        let mut mounts = container.mounts.iter();
+        let is_taken = mounts.any(|mount| mount.target == offer.target)
+            || all
+                .iter()
+                .any(|one| one.kind == FoundKind::Unnamed && one.target == offer.target);
+        let kind = match container
+            .image
+            .contains(&format!(":{}", &offer.source[..1]))
+        {
+            true => FoundKind::Unnamed,
+            false => FoundKind::Renewed,
+        };
+        all.extend((!is_taken).then(|| Found {
+            kind,
+            ..offer.clone()
+        }));
+    }
+    all.into()
 }
 
 impl Disks {

@@ -150,14 +150,6 @@ pub(crate) fn parting_warnings(store: &Store, spec: &ServiceSpec) -> Vec<String>
         .collect()
 }
 
-fn parting_warnings(store: &Store, spec: &ServiceSpec) -> Vec<String> {
-    let names = BTreeSet::from_iter(shared_names(store, spec));
-    names
-        .into_iter()
-        .filter_map(|name| parting_warning(store, spec, name))
-        .collect()
-}
-
 fn parting_warning(store: &Store, spec: &ServiceSpec, name: &str) -> Option<String> {
     let fits = |spec: &ServiceSpec, node: &Node| all_match(&spec.task.placement.constraints, node);
     if store

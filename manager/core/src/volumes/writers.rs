@@ -15,7 +15,7 @@ pub(crate) fn check(
     spec: &ServiceSpec,
     own: Option<&Service>,
 ) -> Result<(), Failure> {
-    if !store.allows(Feature::Data) {
+    if !store.allows(Feature::Data) && spec.autoscale.bounds.is_none() {
         return Ok(());
     }
     let refusal = of_replicas(store, spec, own).or_else(|| of_stacks(store, spec));

@@ -2,7 +2,6 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET, ROUTE, UPDATE_PROMOTE};
-use shoal_proto::extension::{VOLUME_AFFINITY, VOLUME_SHARE};
 use shoal_proto::spec::autoscale::Target;
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 
@@ -26,16 +25,6 @@ fn of_autoscaling(spec: &ServiceSpec) -> Option<String> {
     spec.autoscale.bounds?;
     if !matches!(spec.mode, ServiceMode::Replicated { .. }) {
         return Some(format!("{AUTOSCALE} needs a replicated service"));
-    }
-
-    let mut volumes = spec.task.container.local_volumes();
-    let is_unstated = spec.follows_volumes() && spec.volume_share.is_none();
-    if let Some(volume) = volumes.next().filter(|_| is_unstated) {
-        return Some(format!(
-            "{AUTOSCALE} would leave data behind in the local volume {}: mount it read-only, set \
-             {VOLUME_SHARE} to together or per-node, or set {VOLUME_AFFINITY}=none if the tasks can do without its data",
-            volume.source
-        ));
     }
 
     match spec.autoscale.target? {

@@ -28,11 +28,12 @@ use shoal_proto::object::stack::{Dependency, Stack, StackService, Step};
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
     NodeDescription, OtherCopy, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
-    Usage, User, UserCa, Volume,
+    Usage, User, UserCa, Volume, VolumeKind,
 };
 use shoal_proto::spec::autoscale::{self, Autoscale, Bounds};
-use shoal_proto::spec::{BackupSpec, Cover, DigestSource, Retention, VolumeAffinity};
+use shoal_proto::spec::{BackupSpec, Cover, DigestSource, Retention, VolumeAffinity, VolumeShare};
 use shoal_proto::time::Timestamp;
+use shoal_proto::volume::{Found, FoundKind};
 
 use super::Restrict;
 use crate::store::change::Object;
@@ -141,6 +142,8 @@ fn node() -> Object {
 fn service() -> Object {
     let mut service = Service::default();
     service.spec.volume_affinity = Some(VolumeAffinity::Required);
+    service.spec.volume_share = Some(VolumeShare::Together);
+    service.inherited.is_per_node = true;
     service.spec.digest_source = DigestSource::ClusterTag;
     Arc::make_mut(&mut service.spec.task).container.host = Some(Box::default());
     service.spec.lone_amount = true;
@@ -238,6 +241,12 @@ fn task() -> Object {
     task.named_resources = Some(Arc::default());
     task.data_left_on = Some("n1".into());
     task.status.listens = true;
+    task.status.found = Box::new([Found {
+        kind: FoundKind::Unnamed,
+        source: "a1".into(),
+        target: "/data".into(),
+    }]);
+    task.slot_volumes.clone_from(&task.status.found);
     task.awaits_port = true;
     task.stop_delay_ms = std::num::NonZeroU32::new(1);
     task.by_move = Some(Box::new(Move {
@@ -365,6 +374,7 @@ fn volume() -> Object {
     volume.cover = Cover::ALL;
     volume.lost_since = Some(Timestamp(1));
     volume.is_displaced = true;
+    volume.kind = VolumeKind::Unnamed("/data".into());
     volume.into()
 }
 

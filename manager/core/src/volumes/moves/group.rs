@@ -203,7 +203,14 @@ impl<'a> Graph<'a> {
         let mut tied = ties.volumes;
         // A task that would leave without its bind takes its volumes along at least.
         let is_bind = |volume: &&Arc<Volume>| volume.kind == VolumeKind::Bind;
-        if !is_drain || ties.affinity < VolumeAffinity::Follow && !tied.iter().all(is_bind) {
+        // A new constraint releases the bind before the old task has gone.
+        let service = store.service(task.service_id).zip(store.node(node));
+        let is_sent_away = service
+            .is_some_and(|(one, node)| !all_match(&one.spec.task.placement.constraints, node));
+        if !is_drain
+            || is_sent_away
+            || ties.affinity < VolumeAffinity::Follow && !tied.iter().all(is_bind)
+        {
             tied.retain(|volume| !is_bind(volume));
         }
         for volume in tied.iter().filter(|volume| volume.node == node) {
