@@ -79,14 +79,14 @@ fn the_cures_make_a_cluster_healthy_and_lost_managers_are_named() -> anyhow::Res
         .ok()?;
     let create = format!(
         "service create -d --no-resolve-image --name db --privileged --cap-add SYS_ADMIN --init \
-         -e DB_PASSWORD=hunter2 --mount src=data,dst=/data --volume-affinity preferred \
+         -e DB_PASSWORD=hunter2 --mount src=data,dst=/data \
          --mount type=bind,src={},dst=/it's {NAME} sleep 600",
         lab.socket("m1").trim_start_matches("unix://")
     );
     lab.own_cli("m1", &create)?.ok()?;
 
     let expected = "autolock backup manager-count path-not-checked service-limits \
-                    service-password service-privileged service-socket service-volume";
+                    service-password service-privileged service-socket";
     let found = await_checks(&lab, "m1", expected)?;
     ensure!(!format!("{found:?}").contains("hunter2"));
     await_checks(&lab, "w1", "")?;

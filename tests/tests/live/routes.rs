@@ -309,7 +309,8 @@ fn disturb(site: &Site) -> anyhow::Result<()> {
 fn numbered_posts_arrive_once_through_updates_drains_restarts_and_upgrades() -> anyhow::Result<()> {
     let site = Site::up("routes-posts", 1, 2)?;
     let lab = &site.lab;
-    let shared = format!("{}/shared", lab.dir());
+    // A bind below `/run` is no data, so the tasks may move and overlap.
+    let shared = format!("/run/shoal-lab/{}/shared", lab.name);
     std::fs::create_dir(&shared)?;
     std::fs::write(format!("{shared}/nginx.conf"), COUNTER)?;
     run_with_input(

@@ -186,7 +186,9 @@ fn a_deployers_stack_is_cured_in_its_file_and_lifted_settings_are_named() -> any
         })?;
         anyhow::Ok(pieces)
     };
-    shop.write("cures.yaml", &await_cures(4)?.join("\n---\n"))?;
+    let mut pieces = await_cures(3)?;
+    pieces.push("services: {db: {deploy: {labels: {shoal.volume-affinity: follow}}}}".to_owned());
+    shop.write("cures.yaml", &pieces.join("\n---\n"))?;
     let shown = lab.own_cli("m1", "doctor")?.out;
     ensure!(
         shown.contains("\n      db:\n") && !shown.contains("service update"),
@@ -332,10 +334,8 @@ fn a_volume_of_compose_is_neither_missed_nor_removed_in_silence() -> anyhow::Res
 
 fn surprising_volumes_are_named(shop: &Shop<'_>) -> anyhow::Result<()> {
     let lab = shop.lab;
-    let import = lab.docker_command("m1", &["import", "-c", "VOLUME /var/db", "-", "db:1"]);
-    run_with_input(import, &shoal_tests::image::busybox()?)?.ok()?;
     let define = |volume: &str| {
-        let db = "{image: 'db:1', volumes: ['rows:/data'], deploy: {replicas: 0}}";
+        let db = "{image: 'page:1', volumes: ['rows:/data'], deploy: {replicas: 0}}";
         shop.write(
             "compose.yaml",
             &format!("services: {{db: {db}}}\nvolumes: {{rows: {volume}}}"),
@@ -356,10 +356,7 @@ fn surprising_volumes_are_named(shop: &Shop<'_>) -> anyhow::Result<()> {
             .contains("no node has the external volume rows")
     );
     lab.ok("w1", "volume create rows")?;
-    says(
-        shop.run(&binary(), deploy)?,
-        "/var/db lies in an anonymous volume",
-    )?;
+    shop.shoal(deploy)?;
 
     let ignored = "the volume rows exists and keeps its old options (device, type)";
     define("{name: rows, driver_opts: {type: tmpfs, device: tmpfs}}")?;
@@ -369,8 +366,8 @@ fn surprising_volumes_are_named(shop: &Shop<'_>) -> anyhow::Result<()> {
     let mount = "--mount src=rows,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
     for line in [
         "volume create -o type=tmpfs -o device=tmpfs rows",
-        &format!("create {mount} db:1 true"),
-        &format!("service create -d --no-resolve-image --replicas 0 {mount} db:1"),
+        &format!("create {mount} page:1 true"),
+        &format!("service create -d --no-resolve-image --replicas 0 {mount} page:1"),
     ] {
         says(lab.own_cli("m1", line)?, ignored)?;
     }

@@ -106,7 +106,7 @@ fn start_task(lab: &Lab) -> anyhow::Result<String> {
     let file = format!("{}/task.conf", lab.dir());
     std::fs::write(&file, TASK)?;
     let create = format!(
-        "service create --name web --route shop.test:80 --mount type=bind,src={file},dst=/task.conf \
+        "service create --name web --route shop.test:80 --mount type=bind,src={file},dst=/task.conf,ro \
          task:1 nginx -e stderr -c /task.conf"
     );
     lab.own_cli("m1", &create)?.ok()?;

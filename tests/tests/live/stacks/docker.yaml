@@ -11,6 +11,7 @@ services:
     volumes: ["data:/data"]
     stop_signal: SIGKILL
     deploy:
+      labels: {shoal.volume-share: per-node}
       update_config: {monitor: 100ms}
   full:
     image: page:1
