@@ -32,6 +32,7 @@ mod copies;
 mod daemon;
 mod damaged;
 mod dashboard;
+mod data;
 mod database;
 mod debug;
 mod disk_pressure;

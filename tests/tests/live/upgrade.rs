@@ -23,6 +23,7 @@ use shoal_tests::wait::{pause, until};
 
 use crate::service::{PAGE, converged};
 use crate::survive::leader;
+use crate::volumes::{until_inside, until_said};
 
 /// The level of the previous release.
 const OLD_LEVEL: u32 = LEVEL - 1;
@@ -416,6 +417,10 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
     };
     lab.ok("m1", "network create -d overlay app")?;
     serve("old")?;
+    let unnamed = "--constraint node.hostname==m1 --restart-delay 100ms --mount dst=/data";
+    let script = "echo started >>/data/starts; exec sleep 100000";
+    lab.service("m1", "db", unnamed, &["sh", "-c", script])?;
+    converged(lab, "m1", "db", "1/1")?;
     lab.own_cli("m1", "swarm update --hold-level")?.ok()?;
 
     install(&HOSTS, &binary())?;
@@ -428,7 +433,7 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
             .contains("Hold Level: true")
     );
     let before = starts(&cluster)?;
-    ensure!(before.len() == 11, "{before:?}");
+    ensure!(before.len() == 12, "{before:?}");
 
     install(&HOSTS, &cluster.released)?;
     serve("back")?;
@@ -444,7 +449,19 @@ fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyho
     lab.own_cli("m2", "swarm update --hold-level=false")?.ok()?;
     has_levels(lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", OLD_LEVEL)])?;
     assert_eq!(starts(&cluster)?, after);
+
+    an_adopted_volume_survives_a_crash(lab)?;
     cluster.lab.down()
+}
+
+/// The old release has started the task of `db`, which notes each start in an unnamed volume.
+fn an_adopted_volume_survives_a_crash(lab: &Lab) -> anyhow::Result<()> {
+    let list = "volume ls --cluster --format {{.Kind}},{{.Path}},{{.Node}}";
+    until_said(lab, list, "unnamed,/data,m1")?;
+
+    let container = lab.ok("m1", "ps -q --filter name=^db[.]")?;
+    lab.ok("m1", &format!("kill {container}"))?;
+    until_inside(lab, "db", "cat starts", "started\nstarted")
 }
 
 /// Waits until a manager shows this level of the cluster, and these levels of nodes.

@@ -29,6 +29,11 @@ fn old_cluster() -> anyhow::Result<Machines> {
     let mut create = machines.shoal_command("service create --name web --mode global -p 8080:80");
     let created = create.args([image::NAME, "sh", "-c", PAGE]).output()?;
     ensure!(created.status.success(), "{created:?}");
+    machines.ok(&format!(
+        "service create --name files --stop-signal KILL --update-monitor 100ms \
+         --mount type=bind,src=/var/tmp,dst=/data {} sleep 100000",
+        image::NAME
+    ))?;
     Ok(machines)
 }
 
@@ -66,7 +71,12 @@ fn upgrade_twice(machines: &Machines) -> anyhow::Result<()> {
     machines.ok("swarm upgrade --rollback")?;
     assert_eq!(releases(machines)?, ["old"; 4]);
 
-    machines.ok(&upgrade)?;
+    let upgraded = machines.shoal(&upgrade)?;
+    let note = "will wait for a lost node that has their data: files;";
+    ensure!(
+        upgraded.code == 0 && upgraded.err.contains(note),
+        "{upgraded:?}"
+    );
     machines.ok("swarm upgrade --finish")?;
     machines
         .on("m1", "test ! -e /var/backups/shoal/before-upgrade.key")?
