@@ -4,6 +4,7 @@ mod damage;
 mod nodes;
 mod password;
 mod points;
+mod production;
 mod site;
 mod standby;
 

@@ -25,10 +25,10 @@ struct Call {
 
 /// A web server on a test host. It refuses the first request for `/busy`, and redirects `/moved`.
 #[derive(Clone, Default)]
-struct Server(Arc<Mutex<Vec<Call>>>);
+pub(crate) struct Server(Arc<Mutex<Vec<Call>>>);
 
 impl Server {
-    fn start(lab: &Lab, host: &str) -> anyhow::Result<Self> {
+    pub(crate) fn start(lab: &Lab, host: &str) -> anyhow::Result<Self> {
         let network = Namespace::open(format!("/proc/{}/ns/net", lab.daemon(host)?).as_ref())?;
         let listener = network.enter(|| TcpListener::bind("0.0.0.0:8099"))??;
         let server = Self::default();

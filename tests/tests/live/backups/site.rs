@@ -17,11 +17,11 @@ use super::refused;
 use crate::machines::nodes;
 use crate::volumes::{contains, shoal, until_inside, until_said};
 
-const SECRET: &str = "`Winter #2026;$x\\y";
-const EXAMPLE: &str = "s3:https://s3.example.com/shop";
+pub(super) const SECRET: &str = "`Winter #2026;$x\\y";
+pub(super) const EXAMPLE: &str = "s3:https://s3.example.com/shop";
 
 /// Serves the buckets in `folder` on `m1`. Returns the server, and the location of a bucket.
-fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
+pub(super) fn serve_s3(lab: &Lab, folder: &Path) -> anyhow::Result<(Process, String)> {
     let address = format!("{}:9000", lab.address("m1")?);
     let server = command(&binary(), &["lab", "run", "--name", &lab.name, "m1", "--"])
         .args([
