@@ -22,6 +22,7 @@ use shoal_proto::object::{
 use shoal_proto::spec::{
     AddressPools, Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, NodeRole,
     NodeSpec, Platform, PortConfig, ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
+    VolumeShare,
 };
 use shoal_proto::time::Timestamp;
 
@@ -683,6 +684,14 @@ pub(crate) fn global(name: &str) -> ServiceSpec {
 pub(crate) fn with_task(mut spec: ServiceSpec, change: impl FnOnce(&mut TaskSpec)) -> ServiceSpec {
     change(Arc::make_mut(&mut spec.task));
     spec
+}
+
+/// Lets several replicas write a volume on each node.
+pub(crate) fn per_node(spec: ServiceSpec) -> ServiceSpec {
+    ServiceSpec {
+        volume_share: Some(VolumeShare::PerNode),
+        ..spec
+    }
 }
 
 pub(crate) fn image(spec: &mut ServiceSpec, image: &str) {

@@ -28,7 +28,7 @@ use crate::report::boot::obstacles;
 use crate::services::revision;
 use crate::store::change::Change;
 use crate::store::migrate::raise;
-use crate::testing::{Disks, World, global, image, on, overlay, replicated, with_task};
+use crate::testing::{Disks, World, global, image, on, overlay, per_node, replicated, with_task};
 
 fn writing(spec: ServiceSpec, affinity: Option<VolumeAffinity>) -> ServiceSpec {
     let mount = Mount {
@@ -103,7 +103,7 @@ fn a_task_is_restrained_only_if_the_cluster_could_start_another_writer() {
         (db(1, Some(Required)), None),
         (db(1, Some(Preferred)), Some(Restraint::Volume)),
         (db(1, Some(VolumeAffinity::None)), Some(Restraint::Volume)),
-        (db(2, Some(Preferred)), None),
+        (per_node(db(2, Some(Preferred))), None),
         (writing(global("db"), None), None),
         (reader, None),
     ] {

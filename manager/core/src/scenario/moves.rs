@@ -24,7 +24,7 @@ use shoal_proto::spec::{
 use crate::cluster::images::may_load;
 use crate::report::incident::{Incident, incidents};
 use crate::report::trouble::data;
-use crate::testing::{Disks, Link, World, image, replicated, with_task};
+use crate::testing::{Disks, Link, World, image, per_node, replicated, with_task};
 
 const PHASES: [MovePhase; 3] = [
     MovePhase::Copying,
@@ -47,7 +47,7 @@ fn mounting(name: &str, volumes: &[&str]) -> ServiceSpec {
         task.container.mounts = mounts.collect()
     });
     spec.volume_affinity = Some(VolumeAffinity::Follow);
-    spec
+    per_node(spec)
 }
 
 fn constrain(spec: &mut ServiceSpec, constraint: &str) {

@@ -2,6 +2,7 @@
 
 use shoal_proto::control::{ControlRequest, ControlResponse, StackRequest};
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::stack::StackService;
 use shoal_proto::object::{MoveCause, MoveFailure, Volume};
 use shoal_proto::spec::{Mount, MountKind, ServiceSpec, UpdateOrder, VolumeAffinity};
@@ -10,7 +11,8 @@ use crate::report::diagnosis::Kind;
 use crate::report::health::{Condition, NodeHealth, Urgency, volume_urgency};
 use crate::report::trouble::data;
 use crate::store::change::Change;
-use crate::testing::{World, image, replicated, with_task};
+use crate::store::migrate::raise;
+use crate::testing::{World, image, per_node, replicated, with_task};
 use crate::volumes;
 
 const N1: NodeId = NodeId::from_bits(1);
@@ -196,7 +198,7 @@ fn a_pruned_writer_stops_before_its_successor_starts() {
         world.store.service_by_name(name).unwrap().id
     };
     deploy(&mut world, "db");
-    let sharer = world.create(writer("web", 2, "rows"));
+    let sharer = world.create(per_node(writer("web", 2, "rows")));
     world.run();
 
     world.stubborn = true;
@@ -221,10 +223,10 @@ fn a_pruned_writer_stops_before_its_successor_starts() {
 }
 
 #[test]
-fn start_first_gets_a_warning_only_for_a_single_writer() {
+fn a_warning_tells_that_start_first_stops_first() {
     for (replicas, volume, warns) in [
         (1, "rows", true),
-        (2, "rows", false),
+        (2, "rows{{.Task.ID}}", false),
         (2, "rows{{.Task.Slot}}", true),
         (1, "", false),
     ] {
@@ -235,7 +237,7 @@ fn start_first_gets_a_warning_only_for_a_single_writer() {
             panic!("{answer:?}");
         };
         assert_eq!(
-            warnings.concat().contains("two tasks write"),
+            warnings.concat().contains("despite start-first"),
             warns,
             "{replicas} {volume}"
         );
@@ -244,11 +246,17 @@ fn start_first_gets_a_warning_only_for_a_single_writer() {
 
 #[test]
 fn a_reader_on_a_namesake_is_told_unless_a_constraint_keeps_it_there() {
-    let (mut world, _) = database(VolumeAffinity::Follow);
+    // Level 5 gives such a reader a volume of its own.
+    let mut world = World::with_level(1, 5);
+    world.create(writer("db", 1, "rows"));
+    world.run();
+    world.add_node(2);
     let id = world.create(with_task(writer("backup", 1, "rows"), |task| {
         task.container.mounts[0].read_only = true;
         task.placement.constraints = vec!["node.hostname==n2".into()];
     }));
+    wait(&mut world);
+    world.apply(&raise(&world.store, LEVEL));
     wait(&mut world);
     assert!(data::all(&world.store).is_empty());
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::control::{ControlRequest, ControlResponse, Report};
+use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::extension::VOLUME_AFFINITY;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::LEVEL;
@@ -12,7 +12,7 @@ use shoal_proto::spec::{Availability, Mount, MountKind, ServiceSpec, VolumeAffin
 
 use crate::report::incident::{Incident, incidents};
 use crate::store::migrate::raise;
-use crate::testing::{World, image, replicated, with_task};
+use crate::testing::{World, image, per_node, replicated, with_task};
 
 fn spec(volume_affinity: Option<VolumeAffinity>) -> ServiceSpec {
     let mount = Mount {
@@ -36,7 +36,7 @@ struct Database {
 
 impl Database {
     fn new(affinity: Option<VolumeAffinity>) -> Self {
-        Self::of(spec(affinity), LEVEL)
+        Self::of(per_node(spec(affinity)), LEVEL)
     }
 
     fn of(spec: ServiceSpec, level: u32) -> Self {
@@ -99,7 +99,7 @@ fn a_slot_returns_after_crashes_an_update_and_a_scale_to_zero() {
 
 #[test]
 fn a_slot_waits_two_minutes_for_a_lost_node_and_then_has_a_new_home() {
-    let mut db = Database::new(None);
+    let mut db = Database::new(Some(VolumeAffinity::Preferred));
     db.world.lose(1);
     assert!(
         db.after(119)
@@ -152,7 +152,7 @@ fn a_drain_a_constraint_or_a_removal_moves_a_slot_unless_its_data_is_required() 
         (constrain, "constraints"),
         (remove, "removed"),
     ] {
-        let mut db = Database::new(None);
+        let mut db = Database::new(Some(VolumeAffinity::Preferred));
         event(&mut db.world, db.id);
         // These nodes never confirm the volume, so it cannot move along.
         assert_eq!(db.after(60), "n2, data on n1");
@@ -160,7 +160,9 @@ fn a_drain_a_constraint_or_a_removal_moves_a_slot_unless_its_data_is_required() 
         let mut db = Database::new(Some(VolumeAffinity::Required));
         event(&mut db.world, db.id);
         assert!(db.after(300).contains(reason), "{reason}");
-        db.world.update(db.id, |spec| spec.volume_affinity = None);
+        db.world.update(db.id, |spec| {
+            spec.volume_affinity = Some(VolumeAffinity::Preferred)
+        });
         assert_eq!(db.after(0), "n2, data on n1");
     }
 }
@@ -190,7 +192,7 @@ fn an_update_takes_over_the_room_of_its_predecessor_and_never_moves_for_room() {
 
 #[test]
 fn scaling_up_brings_back_the_slot_that_was_removed_last() {
-    let mut db = Database::new(None);
+    let mut db = Database::new(Some(VolumeAffinity::Preferred));
     db.scale(&[2]);
     db.world.lose(1);
     db.scale(&[1]);
@@ -228,17 +230,6 @@ fn services_of_an_older_level_get_their_homes_and_settings_when_it_rises() {
     db.world.apply(&raise(&db.world.store, LEVEL));
     db.world.lose(1);
     assert!(db.after(600).starts_with("waiting for its data on n1"));
-}
-
-#[test]
-fn only_a_service_without_a_choice_gets_advice() {
-    for (affinity, count) in [(None, 1), (Some(VolumeAffinity::Preferred), 0)] {
-        let request = ControlRequest::CreateService(Box::new(spec(affinity)));
-        let Ok(ControlResponse::Service(_, warnings)) = World::new(1).request(request) else {
-            panic!("no service");
-        };
-        assert_eq!(warnings.len(), count, "{warnings:?}");
-    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::cluster::recovery::{self, Survivor};
 use crate::data::backups::retention::{Snapshot, expired};
 use crate::data::backups::{Subject, due, restore_choice, review, turns};
 use crate::report::trouble::{self, Kind};
+use crate::testing::per_node;
 
 const HOUR: u64 = 3600;
 const DAY: i64 = 24 * 3600;
@@ -596,7 +597,7 @@ fn a_prune_keeps_to_the_floor_whatever_the_spec_says() {
 
 #[test]
 fn a_restore_takes_neither_an_empty_backup_nor_that_of_another_replica() {
-    let (mut site, db) = Site::protecting(saved(single("db")));
+    let (mut site, db) = Site::protecting(saved(per_node(single("db"))));
     site.world.scale(db, 2);
     site.run();
     let own = [site.rows(1)];

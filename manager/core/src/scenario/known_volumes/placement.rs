@@ -5,7 +5,7 @@ use shoal_proto::object::stack::{Dependency, StackService};
 
 use super::*;
 use crate::store::migrate::raise;
-use crate::testing::global;
+use crate::testing::{global, per_node};
 
 fn warnings(site: &mut Site, spec: ServiceSpec) -> (ServiceId, String) {
     match site
@@ -56,10 +56,10 @@ fn a_removed_or_renamed_service_finds_its_volume_among_namesakes() {
 fn replicas_of_a_renamed_service_find_their_volumes() {
     for source in ["rows", "rows-{{.Task.Slot}}"] {
         let mut site = Site::new(2);
-        let old = site.start(mounting(replicated("old", 2), &[source]));
+        let old = site.start(per_node(mounting(replicated("old", 2), &[source])));
         site.remove(old);
         site.world.add_node(3);
-        let new = site.start(mounting(replicated("new", 2), &[source]));
+        let new = site.start(per_node(mounting(replicated("new", 2), &[source])));
         assert_eq!(site.place(new), "n2 n1", "{source}");
     }
 }
@@ -147,7 +147,7 @@ fn constraints_part_sharers_with_a_warning() {
 #[test]
 fn several_replicas_global_services_and_the_affinity_none_spread() {
     for (spec, expected) in [
-        (mounting(replicated("web", 2), &["rows"]), "n2 n1"),
+        (per_node(mounting(replicated("web", 2), &["rows"])), "n2 n1"),
         (mounting(global("agent"), &["rows"]), "n1 n2"),
         (with_affinity(single("cache"), VolumeAffinity::None), "n2"),
     ] {
@@ -163,7 +163,7 @@ fn several_replicas_global_services_and_the_affinity_none_spread() {
 #[test]
 fn any_volume_of_a_spreading_service_serves_a_sharer() {
     let mut site = Site::new(2);
-    site.start(mounting(replicated("web", 2), &["rows"]));
+    site.start(per_node(mounting(replicated("web", 2), &["rows"])));
     site.world.add_node(3);
     let worker = site.start(single("worker"));
     assert_eq!(site.place(worker), "n1");
@@ -221,7 +221,7 @@ fn a_node_that_is_lost_before_its_first_report_is_awaited() {
 }
 
 #[test]
-fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
+fn the_upgrade_keeps_tasks_specs_and_homes() {
     let mut site = Site::with_level(1, 3);
     let first = site.start(single("first"));
     let pruned = mounting(replicated("pruned", 1), &["old-{{.Task.Slot}}"]);
@@ -238,10 +238,6 @@ fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
     site.run();
     let store = &site.world.store;
     assert!(store.tasks().eq(before.tasks()) && store.services().eq(before.services()));
-    assert_eq!(
-        store.volume_affinity(&single("db")),
-        VolumeAffinity::Preferred
-    );
 
     site.world.scale(first, 1);
     site.crash(second);
@@ -251,9 +247,6 @@ fn the_upgrade_keeps_tasks_specs_homes_and_the_default() {
         ["n1", "n2", "n1"]
     );
 
-    let mut cluster = Cluster::clone(site.world.store.cluster().unwrap());
-    cluster.spec.default_volume_affinity = Some(VolumeAffinity::Follow);
-    site.world.apply(&[Change::update(cluster)]);
     site.world.lose(1);
     site.waits(first, "the node is down");
 }
@@ -287,7 +280,7 @@ fn the_slots_of_a_job_that_has_spread_before_the_upgrade_keep_their_volumes() {
 
 #[test]
 fn scaling_up_and_down_keeps_the_data_of_the_single_replica() {
-    let (mut site, db) = Site::with(single("db"));
+    let (mut site, db) = Site::with(per_node(single("db")));
     site.world.scale(db, 3);
     site.run();
     site.world.lose(1);

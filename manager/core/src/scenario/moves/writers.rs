@@ -13,6 +13,7 @@ fn writing(name: &str, replicas: u64, source: &str) -> ServiceSpec {
     ServiceSpec {
         mode: ServiceMode::Replicated { replicas },
         volume_affinity: None,
+        volume_share: None,
         ..mounting(name, &[source])
     }
 }
@@ -42,7 +43,7 @@ impl Site {
 
 #[test]
 fn a_second_writing_replica_needs_a_statement() {
-    let mut site = Site::new();
+    let mut site = Site::with(|db| db.volume_share = None);
     let two = ServiceMode::Replicated { replicas: 2 };
     let refusal = site.change(|db| db.mode = two).unwrap_err();
     for choice in ["together", "per-node"] {

@@ -247,5 +247,5 @@ fn settings_that_cannot_work_are_refused() {
 
     assert!(refusal(|spec| spec.mode = ServiceMode::Global).contains("a replicated service"));
     assert!(refusal(|spec| spec.routes.clear()).contains("add one with --route"));
-    assert!(refusal(add_volume).contains("the local volume data"));
+    assert!(refusal(add_volume).contains("would write the volume data"));
 }

@@ -8,7 +8,7 @@ use shoal_proto::object::rollout::{Rebalance, Steering};
 use shoal_proto::spec::{Availability, Mount, MountKind, UpdateOrder, VolumeAffinity};
 
 use super::{ORDERS, Web, spec};
-use crate::testing::with_task;
+use crate::testing::{per_node, with_task};
 
 fn rebalance(web: &mut Web) -> Rebalance {
     web.steer(Steering::Rebalance);
@@ -42,7 +42,7 @@ fn no_task_leaves_its_volume_or_a_paused_node() {
     let stateful = with_task(spec(4, UpdateOrder::StopFirst), |task| {
         task.container.mounts = vec![mount]
     });
-    let mut web = Web::crowded(stateful, 2);
+    let mut web = Web::crowded(per_node(stateful), 2);
     assert_eq!(rebalance(&mut web).moved, 0);
 
     web.world.update(web.id, |spec| {
@@ -55,8 +55,8 @@ fn no_task_leaves_its_volume_or_a_paused_node() {
 }
 
 #[test]
-fn no_task_leaves_an_anonymous_volume_or_a_writable_folder() {
-    for (kind, source) in [(MountKind::Volume, ""), (MountKind::Bind, "/srv")] {
+fn no_task_leaves_a_writable_folder_or_data_that_its_node_cannot_report() {
+    for (kind, source, level) in [(MountKind::Volume, "", 5), (MountKind::Bind, "/srv", 6)] {
         let mount = Mount {
             kind,
             source: source.into(),
@@ -66,7 +66,10 @@ fn no_task_leaves_an_anonymous_volume_or_a_writable_folder() {
         let stateful = with_task(spec(2, UpdateOrder::StopFirst), |task| {
             task.container.mounts = vec![mount]
         });
-        assert_eq!(rebalance(&mut Web::crowded(stateful, 2)).moved, 0);
+        let mut web = Web::crowded(stateful, 2);
+        web.world
+            .change_node(1, |node| node.description.as_mut().unwrap().level = level);
+        assert_eq!(rebalance(&mut web).moved, 0);
     }
 }
 

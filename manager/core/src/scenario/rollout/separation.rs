@@ -14,7 +14,7 @@ use shoal_proto::spec::{
 use super::{ORDERS, Web, spec};
 use crate::services::crowding::Crowding;
 use crate::store::change::Change;
-use crate::testing::{World, image, replicated, with_task};
+use crate::testing::{World, image, per_node, replicated, with_task};
 
 fn pair() -> ServiceSpec {
     spec(2, UpdateOrder::StopFirst)
@@ -142,7 +142,12 @@ fn data_and_nodes_that_do_not_fit_give_no_finding_and_no_move() {
         let mount = Mount {
             kind,
             target: "/data".into(),
-            source: if kind == MountKind::Bind { "/srv" } else { "" }.into(),
+            source: if kind == MountKind::Bind {
+                "/srv"
+            } else {
+                "rows"
+            }
+            .into(),
             ..Mount::default()
         };
         with_task(pair(), |task| task.container.mounts = vec![mount])
@@ -152,7 +157,7 @@ fn data_and_nodes_that_do_not_fit_give_no_finding_and_no_move() {
     });
     let single = spec(1, UpdateOrder::StopFirst);
     let specs = [
-        mounting(MountKind::Volume),
+        per_node(mounting(MountKind::Volume)),
         mounting(MountKind::Bind),
         pinned,
         single,

@@ -77,6 +77,7 @@ fn an_old_task_on_the_same_volume_stops_at_once() {
         target: "/data".into(),
         ..Mount::default()
     }];
+    spec.volume_share = Some(shoal_proto::spec::VolumeShare::Together);
     spec.stop_delay_ms = std::num::NonZeroU32::new(20_000);
     let mut web = Web::crowded(spec, 2);
     web.deploy("web:2");
