@@ -168,6 +168,11 @@ pub enum Storage {
 /// Number of mounts that one status reports.
 pub const MAX_FOUND: usize = 64;
 
+/// Returns whether a name has the form that nodes give to unnamed volumes.
+pub fn is_random_name(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// A writable mount of a task whose data its spec does not show.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {

@@ -537,8 +537,7 @@ impl Controller for TaskController {
     fn volume_names(&self) -> Vec<String> {
         let hostname = shoal_engine::options::host_name();
         let mut names = crate::storage::volumes::local_names(&self.values(&hostname));
-        let offers = self.offers().into_iter().flatten();
-        names.extend(offers.map(|offer| offer.source));
+        names.extend(self.awaited_offers());
         names
     }
 

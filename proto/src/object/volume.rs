@@ -38,8 +38,8 @@ pub struct Volume {
     pub users: Vec<VolumeUser>,
     /// Version of the store since which the volume has had users that have not left. Only the store sets it.
     pub used_since: u64,
-    /// The stack that has used the volume and whose name and `_` begin its name; the longest of several. It keeps
-    /// the volume from other deployers after the stack's removal.
+    /// The stack that has used the volume and whose name and `_` begin its name, the longest of several, or
+    /// that of an unnamed volume. It keeps the volume from other deployers after the stack's removal.
     pub stack: Option<String>,
     /// The visible copies on other nodes.
     pub copies: Vec<OtherCopy>,

@@ -74,11 +74,15 @@ pub(crate) async fn shares_data(engine: &Engine, values: &Values<'_>) -> bool {
     }
 
     let sources = join_all(written.into_iter().map(look_up)).await;
-    let is_local = |source: &io::Result<Source>| source.as_ref().is_ok_and(|one| !one.is_shared);
+    let is_local = |source: &io::Result<Source>| {
+        source
+            .as_ref()
+            .is_ok_and(|one| !one.lies_on_share && !one.contains_share)
+    };
     !sources.iter().all(is_local)
 }
 
-/// Returns the binds of the task that are data. A doubt counts as shared.
+/// Returns the binds of the task that are data. A doubt counts as local, which keeps the slot with its data.
 pub(crate) async fn written_binds(values: &Values<'_>) -> Vec<Found> {
     let mut lookups = Vec::new();
     for mount in &values.task.spec.container.mounts {
@@ -105,9 +109,9 @@ async fn written_bind(values: &Values<'_>, mount: &Mount) -> Option<Found> {
 fn bind_kind(source: io::Result<Source>) -> Option<FoundKind> {
     match source {
         Ok(source) if !source.is_data => None,
-        Ok(source) if !source.is_shared => Some(FoundKind::Bind),
+        Ok(source) if source.lies_on_share => Some(FoundKind::SharedBind),
         Err(error) if shoal_engine_sys::fs::is_missing(&error) => None,
-        Ok(_) | Err(_) => Some(FoundKind::SharedBind),
+        Ok(_) | Err(_) => Some(FoundKind::Bind),
     }
 }
 
@@ -115,7 +119,9 @@ fn bind_kind(source: io::Result<Source>) -> Option<FoundKind> {
 struct Source {
     /// Whether the file is a folder or a regular file outside of the system's paths.
     is_data: bool,
-    is_shared: bool,
+    lies_on_share: bool,
+    /// Whether a shared file system is mounted below the folder.
+    contains_share: bool,
 }
 
 async fn look_up(path: PathBuf) -> io::Result<Source> {
@@ -123,9 +129,11 @@ async fn look_up(path: PathBuf) -> io::Result<Source> {
         let table = std::fs::read("/proc/self/mounts")?;
         let path = path.canonicalize()?;
         let file = path.metadata()?;
+        let (lies_on_share, contains_share) = shares(&String::from_utf8_lossy(&table), &path);
         Ok(Source {
             is_data: (file.is_dir() || file.is_file()) && !is_system_path(&path.to_string_lossy()),
-            is_shared: reaches_shared_mount(&String::from_utf8_lossy(&table), &path),
+            lies_on_share,
+            contains_share,
         })
     });
     match tokio::time::timeout(LOOKUP_LIMIT, lookup).await {
@@ -134,8 +142,8 @@ async fn look_up(path: PathBuf) -> io::Result<Source> {
     }
 }
 
-/// Returns whether a path lies on a shared file system, or has one below it. `table` lists the mounts of the host.
-fn reaches_shared_mount(table: &str, path: &Path) -> bool {
+/// Returns whether a path lies on a shared file system, and whether it has one below it. `table` lists the mounts of the host.
+fn shares(table: &str, path: &Path) -> (bool, bool) {
     let mounts = table.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
         let place = PathBuf::from(words.next()?.replace("\\040", " "));
@@ -145,8 +153,9 @@ fn reaches_shared_mount(table: &str, path: &Path) -> bool {
     let holder = above
         .iter()
         .max_by_key(|(place, _)| place.as_os_str().len());
-    let below = others.iter().filter(|(place, _)| place.starts_with(path));
-    below.chain(holder).any(|(_, is_shared)| *is_shared)
+    let mut below = others.iter().filter(|(place, _)| place.starts_with(path));
+    let is_shared = |(_, is_shared): &(PathBuf, bool)| *is_shared;
+    (holder.is_some_and(is_shared), below.any(is_shared))
 }
 
 #[cfg(test)]
@@ -168,7 +177,7 @@ mod tests {
         }
 
         let hung = bind_kind(Err(io::ErrorKind::TimedOut.into()));
-        assert_eq!(hung, Some(FoundKind::SharedBind));
+        assert_eq!(hung, Some(FoundKind::Bind));
     }
 
     #[test]
@@ -178,12 +187,13 @@ mod tests {
             files:/a /mnt/my\\040files nfs4 rw 0 0\n\
             /dev/vdb /mnt/my\\040files/cache xfs rw 0 0\n\
             user@host: /srv/site/uploads fuse.sshfs rw 0 0\n";
-        let is_shared = |path| reaches_shared_mount(table, Path::new(path));
-        for path in ["/mnt/my files/db", "/mnt", "/srv/site"] {
-            assert!(is_shared(path), "{path}");
+        let of = |path| shares(table, Path::new(path));
+        assert_eq!(of("/mnt/my files/db"), (true, false));
+        for path in ["/mnt", "/srv/site"] {
+            assert_eq!(of(path), (false, true), "{path}");
         }
         for path in ["/run/docker.sock", "/mnt/my files/cache/a", "/srv/site2"] {
-            assert!(!is_shared(path), "{path}");
+            assert_eq!(of(path), (false, false), "{path}");
         }
     }
 }

@@ -53,6 +53,22 @@ impl TaskController {
         (!self.is_job()).then(|| all.cloned().collect())
     }
 
+    /// Returns the names of the offers that have to be at hand. An existing container has made its choice, and the
+    /// other offers may have expired since.
+    pub(super) fn awaited_offers(&self) -> Vec<String> {
+        let mut offers = self.offers().unwrap_or_default();
+        let engine = &self.shared.engine;
+        let has_chosen = || {
+            engine
+                .find_task_container(self.task.id, &self.task.name())
+                .is_some()
+        };
+        if !offers.is_empty() && has_chosen() {
+            offers.retain(|offer| self.data.found.contains(offer));
+        }
+        offers.into_iter().map(|offer| offer.source).collect()
+    }
+
     fn is_job(&self) -> bool {
         self.task.restraint == Some(Restraint::Job)
     }

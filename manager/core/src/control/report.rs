@@ -12,7 +12,7 @@ use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{NodeState, NodeStatus, Task, TaskState, TaskStatus};
 use shoal_proto::spec::Mount;
 use shoal_proto::time::Timestamp;
-use shoal_proto::volume::{Found, FoundKind, MAX_FOUND};
+use shoal_proto::volume::{Found, FoundKind, MAX_FOUND, is_random_name};
 
 use super::outage::Outage;
 use super::{Planned, Reply};
@@ -196,15 +196,13 @@ fn task_status(
     })
 }
 
-/// Returns the stored findings of a task with the new ones that its spec allows. The name of an unnamed volume is random.
+/// Returns the stored findings of a task with the new ones that its spec allows.
 fn findings(task: &Task, status: &TaskStatus) -> Box<[Found]> {
     let known = &task.status.found;
     let is_plausible = |found: &&Found| {
         let mut mounts = task.spec.container.mounts.iter();
         let fits = match found.kind {
-            FoundKind::Unnamed | FoundKind::Renewed => {
-                found.source.len() == 64 && found.source.bytes().all(|one| one.is_ascii_hexdigit())
-            }
+            FoundKind::Unnamed | FoundKind::Renewed => is_random_name(&found.source),
             FoundKind::Bind | FoundKind::SharedBind => {
                 found.source.starts_with('/') && mounts.any(Mount::is_written_bind)
             }

@@ -5,6 +5,7 @@
 //! drain, a constraint or the lasting loss of the node. If that node is lost, a standby copy comes first.
 //! A lack of room or a series of crashes moves no slot.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,23 +167,23 @@ pub(super) fn claims(
 /// its renamed folder, and a machine that has joined again gets its tasks back.
 fn returns(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task: &Arc<Task>) -> bool {
     let store = &draft.store;
-    let former = store.found_of(task).into_iter().filter(|(volume, usage)| {
+    let mut former = store.found_of(task);
+    former.retain(|(volume, usage)| {
         *usage != Usage::Left
             && volume.storage != Storage::Shared
             && store.affinity_of_task(task) != VolumeAffinity::None
     });
-    let nodes = former.filter_map(|(volume, _)| {
-        let mut all = store.nodes().map(|node| node.id);
-        let namesake = || all.find(|id| store.node_name(*id) == *volume.node_name);
-        let node = store.node(volume.node).map(|node| node.id);
-        cluster.index_of(node.or_else(namesake)?)
-    });
-    let found = Vec::from_iter(nodes)
+    former.sort_by_key(|(volume, _)| Reverse(volume.meta.version));
+    let nodes = former
         .into_iter()
-        .find(|index| cluster.accepts(*index, needs));
-    found
-        .inspect(|index| assign(draft, task, cluster.take(*index, needs)))
-        .is_some()
+        .filter_map(|(volume, _)| store.machine_of(volume))
+        .filter(|node| Reason::of_node(store, *node, task).is_none());
+    let indexes = Vec::from_iter(nodes.filter_map(|node| cluster.index_of(node)));
+    indexes.into_iter().any(|index| {
+        let placed =
+            cluster.returning_to(index, |cluster| place(draft, cluster, index, needs, task));
+        placed.is_ok()
+    })
 }
 
 /// The tasks of a job, and those with `together`, share their volumes. If several leave at once, the first one chooses the node for all.

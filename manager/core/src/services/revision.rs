@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::rollout::note::{MANAGERS, Note};
 use shoal_proto::object::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
@@ -86,6 +87,9 @@ pub(crate) fn first(store: &Store, id: ServiceId, spec: ServiceSpec, now: Timest
         image_since: now,
         ..Service::default()
     };
+    // Validation has let it return to volumes that several replicas wrote.
+    service.inherited.is_per_node =
+        store.allows(Feature::Data) && store.unstated_volume(&service.spec).is_some();
     job::accept_spec(None, &mut service, now);
     service
 }

@@ -277,6 +277,9 @@ impl Store {
         self.index
             .service_changed(before.as_deref(), Some(&after))?;
         self.track_former_homes(before.as_deref(), &after);
+        if let Some(old) = &before {
+            self.note_untied(now, old, &after);
+        }
         self.replace(before.map(Object::Service), after.into());
         Ok(())
     }

@@ -57,7 +57,7 @@ pub(crate) fn choose(store: &Store, name: &str, node: NodeId) -> Result<Vec<Chan
 }
 
 /// Takes the slots of an unnamed volume or a bind from the data that they have in its place, and restarts their tasks.
-fn return_to(store: &Store, mut chosen: Volume) -> Result<Vec<Change>, Failure> {
+pub(super) fn return_to(store: &Store, mut chosen: Volume) -> Result<Vec<Change>, Failure> {
     check_at_rest(&chosen)?;
     let is_bind = chosen.kind == VolumeKind::Bind;
     let mut others = BTreeMap::new();
@@ -71,7 +71,7 @@ fn return_to(store: &Store, mut chosen: Volume) -> Result<Vec<Change>, Failure> 
             let usage = other.usage(&user.service, user.slot);
             let is_rival = other.kind == chosen.kind && (!is_bind || other.name == chosen.name);
             if other.id == chosen.id {
-                is_current &= usage == Some(user.usage) && usage != Some(Usage::Unmounted);
+                is_current &= !matches!(usage, Some(Usage::Left | Usage::Unmounted));
             } else if is_rival && usage == Some(Usage::Using) && user.slot != 0 {
                 check_at_rest(other)?;
                 let next: &mut Volume = others.entry(other.id).or_insert(Volume::clone(other));

@@ -11,7 +11,7 @@ use shoal_proto::object::{
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
-use super::decide::{check_at_rest, stop};
+use super::decide::{check_at_rest, return_to, stop};
 use super::promoted;
 use crate::store::Store;
 use crate::store::change::Change;
@@ -278,7 +278,11 @@ fn switch(
         if next.standing != Standing::Chosen {
             next.standing = Standing::Ordinary;
         }
-        changes.push(Change::update(next));
+        // No namesake leads a slot back to an unnamed volume that it has left.
+        match next.kind != VolumeKind::Named && next.is_left() {
+            true => changes.extend(return_to(store, next)?),
+            false => changes.push(Change::update(next)),
+        }
     }
     changes.extend(tasks.into_values().map(|task| stop(task)));
     Ok(changes)

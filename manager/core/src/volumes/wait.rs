@@ -34,8 +34,7 @@ pub enum Reason {
 }
 
 /// The cures for a bind that holds no data.
-pub(crate) const UNBIND: &str =
-    "or free the task: make the bind read-only (:ro), or use --volume-affinity none";
+pub(crate) const UNBIND: &str = "or free the task: make the bind read-only (:ro), or use --volume-affinity none if it keeps no data at all";
 
 /// Number of nodes that a message names.
 const NAMED_NODES: usize = 5;
@@ -125,7 +124,9 @@ impl Reason {
             _ => format!("name a node that has the data with `shoal volume use {name} NODE`"),
         };
         if volume.kind == VolumeKind::Bind {
-            return format!("{first}, which has {name}, {UNBIND}");
+            return format!(
+                "{first}, give up {name} with `shoal volume forget {name} {node_name}` or by removing the node, {UNBIND}"
+            );
         }
         let older = last_resort(store, volume).map_or(String::new(), |copy| {
             let node = store.node_name(copy.node);

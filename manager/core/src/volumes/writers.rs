@@ -29,7 +29,13 @@ fn of_replicas(store: &Store, spec: &ServiceSpec, own: Option<&Service>) -> Opti
         None => false,
     };
     // A service that was removed may return to its volumes.
-    (!is_known && store.twins_of(&spec.name).is_none()).then(|| {
+    let users = store.volumes_named(source).flat_map(|volume| &volume.users);
+    let mut slots = users
+        .filter(|user| *user.service == *spec.name && user.slot != 0)
+        .map(|user| user.slot);
+    let first = slots.next();
+    let returns = own.is_none() && slots.any(|slot| Some(slot) != first);
+    (!is_known && !returns).then(|| {
         format!(
             "several replicas would write the volume {source}, which can split or destroy its data. Keep one \
              replica, as a database needs, or say what you mean:\n\

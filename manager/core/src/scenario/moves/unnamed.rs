@@ -1,4 +1,5 @@
 use shoal_proto::control::ControlRequest;
+use shoal_proto::object::stack::NAMESPACE_LABEL;
 use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::{Availability, ServiceMode, VolumeAffinity};
 use shoal_proto::volume::{Found, FoundKind};
@@ -183,4 +184,35 @@ fn no_rebalancing_leaves_changed_data() {
     })
     .unwrap();
     assert_eq!(site.after(600), "n1 n1");
+}
+
+#[test]
+fn a_switch_to_the_affinity_none_tells_of_the_data_and_keeps_it() {
+    let mut site = Site::with_unnamed();
+    site.world.update(site.db, |db| {
+        db.volume_affinity = Some(VolumeAffinity::None);
+    });
+    site.release("web:1.1");
+    assert!(!site.has(1) && site.is_needed(1));
+    assert!(site.troubles().contains("no service uses the data"));
+}
+
+#[test]
+fn only_its_own_stack_finds_the_volume_again_and_needs_it_from_the_first_task_on() {
+    for (stack, is_found) in [("shop_eu", true), ("shop", false)] {
+        let member = |stack: &str| {
+            let mut spec = replicated("db", 1);
+            spec.labels.insert(NAMESPACE_LABEL.into(), stack.into());
+            spec
+        };
+        let mut site = Site::plain(|db| *db = member("shop_eu"));
+        site.write_now(1);
+        site.world.remove(site.db);
+        site.after(60);
+        site.db = site.world.create(member(stack));
+        site.world.settle();
+        assert_eq!(site.is_needed(1), is_found);
+        site.world.run();
+        assert_eq!(site.has(1), is_found);
+    }
 }

@@ -183,6 +183,11 @@ fn an_upgrade_changes_no_spec_refuses_nothing_and_keeps_the_failover_on_shared_s
         site.world.run();
     }
 
+    let spec = site.world.service(db).spec.clone();
+    site.world.remove(db);
+    site.world.run();
+    site.db = site.add(spec);
+
     let lost = site.world.running(shared)[0].node_id.unwrap().bits();
     site.world.cut_off([lost]);
     let survivor = format!("n{}", 3 - lost);

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Standing, Task, TaskState, Usage, Volume, VolumeKind};
+use shoal_proto::object::stack::NAMESPACE_LABEL;
+use shoal_proto::object::{Node, Service, Standing, Task, TaskState, Usage, Volume, VolumeKind};
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Found, FoundKind, MAX_FOUND, Origin, Storage};
@@ -48,13 +49,24 @@ impl Store {
         let entry = |volume| {
             let volume: &Arc<Volume> = volume;
             let usage = volume.usage(&task.service_name, task.slot)?;
-            (volume.kind != VolumeKind::Named).then_some((volume, usage))
+            let is_own = volume.kind != VolumeKind::Named && !self.is_foreign(task, volume);
+            is_own.then_some((volume, usage))
         };
         match task.slot().node() {
             // All slots of a global service have one number.
             Some(node) if all.next().is_some() => self.volumes_on(node).filter_map(entry).collect(),
             _ => all.filter_map(entry).collect(),
         }
+    }
+
+    /// Returns whether an unnamed volume belongs to an earlier service of the same name in another stack.
+    fn is_foreign(&self, task: &Task, volume: &Volume) -> bool {
+        let service = self.service(task.service_id);
+        volume.kind != VolumeKind::Bind
+            && service.is_some_and(|service| {
+                service.spec.labels.get(NAMESPACE_LABEL) != volume.stack.as_ref()
+                    && volume.meta.created_at < service.meta.created_at
+            })
     }
 
     /// Those of them that a task needs on its node.
@@ -103,12 +115,43 @@ impl Store {
         service.is_none_or(|one| one.spec.volume_affinity == Some(VolumeAffinity::None))
     }
 
-    /// A machine that has joined again is another node with the same folders.
+    /// Returns the node that has the folder of a bind. A machine that has joined again is another node with the same
+    /// name, and so is a restored manager, whose old entry is still a member.
+    pub(crate) fn machine_of(&self, volume: &Volume) -> Option<NodeId> {
+        let recovery = self.cluster().and_then(|cluster| cluster.recovery.as_ref());
+        let old = self.node(volume.node);
+        let is_replaced = old.is_none_or(|old| {
+            let was_manager = recovery.is_some_and(|one| one.former_managers.contains_key(&old.id));
+            was_manager && !old.status.is_responsive()
+        });
+        let is_heir = |node: &&Arc<Node>| {
+            node.id != volume.node
+                && (old.is_none() || node.manager.is_some())
+                && self.node_name(node.id) == *volume.node_name
+        };
+        let heir =
+            (is_replaced && volume.kind == VolumeKind::Bind).then(|| self.nodes().find(is_heir));
+        heir.flatten().or(old).map(|node| node.id)
+    }
+
     fn is_on_same_machine(&self, task: &Task, volume: &Volume) -> bool {
-        let has_name = |node| self.node_name(node) == *volume.node_name;
-        volume.kind == VolumeKind::Bind
-            && self.node(volume.node).is_none()
-            && task.node_id.is_some_and(has_name)
+        task.node_id != Some(volume.node) && task.node_id == self.machine_of(volume)
+    }
+
+    /// Keeps the unnamed volumes of a service whose tasks will get fresh ones from now on, until a user gives them up.
+    pub(in crate::store) fn note_untied(&mut self, now: Timestamp, old: &Service, new: &Service) {
+        let is_untied = |one: &Service| one.spec.volume_affinity == Some(VolumeAffinity::None);
+        if is_untied(old) || !is_untied(new) {
+            return;
+        }
+        let found = self.found_volumes(&new.spec.name, 0..=u64::MAX);
+        let used = found.filter(|one| {
+            one.kind != VolumeKind::Bind && one.users.iter().any(|user| is_live(user.usage))
+        });
+        for mut volume in Vec::from_iter(used.map(|volume| Volume::clone(volume))) {
+            volume.is_displaced = true;
+            self.set_volume(now, volume);
+        }
     }
 
     /// Updates the entries for a changed task. With `starts`, the task has just begun to run in its slot.
@@ -119,6 +162,13 @@ impl Store {
         after: &mut Task,
         starts: bool,
     ) {
+        // The node must not delete what a slot that has come back is waiting for.
+        if before.is_none() && after.is_runnable() {
+            let needed = self.needed_by(after).into_iter();
+            for volume in Vec::from_iter(needed.map(|volume| Volume::clone(volume))) {
+                self.set_usage(now, volume, after, Some(Usage::Using));
+            }
+        }
         let Some(node) = after.node_id.filter(|_| !Flaw::ForgottenData.is_planted()) else {
             return;
         };
@@ -248,9 +298,7 @@ impl Store {
     /// Takes a slot from the unnamed volumes and binds that its started task does not have.
     fn leave_found(&mut self, now: Timestamp, task: &Task) {
         let live = self.found_of(task).into_iter().filter(|one| is_live(one.1));
-        for (mut volume, usage) in
-            Vec::from_iter(live.map(|(one, usage)| (Volume::clone(one), usage)))
-        {
+        for mut volume in Vec::from_iter(live.map(|(one, _)| Volume::clone(one))) {
             let is_here = Some(volume.node) == task.node_id;
             match volume.kind {
                 VolumeKind::Bind if !self.binds(task, &volume) => {
@@ -260,7 +308,7 @@ impl Store {
                 _ if names(&task.status.found, &volume) => {}
                 // The task has another kind of mount at that path, or none.
                 _ if is_here && names(&task.slot_volumes, &volume) => {
-                    volume.is_displaced |= usage == Usage::Using;
+                    volume.is_displaced = true;
                     self.set_usage(now, volume, task, Some(Usage::Unmounted));
                 }
                 _ => self.leave(now, volume, task),

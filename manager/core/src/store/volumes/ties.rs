@@ -202,7 +202,8 @@ impl Store {
         for volume in found {
             let place = task.node_id.or(volumes.first().map(|first| first.node));
             let is_released = || {
-                let node = self.node(volume.node);
+                let node = self.machine_of(volume).filter(|node| *node == volume.node);
+                let node = node.and_then(|node| self.node(node));
                 !node.is_some_and(|node| all_match(&task.spec.placement.constraints, node))
                     || volumes.iter().any(|other| other.moving.is_some())
             };

@@ -10,7 +10,7 @@ use shoal_proto::object::{
 };
 use shoal_proto::spec::{Mount, VolumeAffinity};
 use shoal_proto::time::Timestamp;
-use shoal_proto::volume::{Origin, Storage};
+use shoal_proto::volume::{Origin, Storage, is_random_name};
 
 use super::ties::names_plugin;
 use crate::store::Store;
@@ -63,7 +63,10 @@ impl Store {
             (_, Some(_)) => true,
         };
         let is_named = self.services_mounting(&volume.name).next().is_some();
-        is_named && volume.standing != Standing::Forgotten
+        // The node has kept the data of a slot that this store does not know, as after the restore of a backup.
+        let is_stray = !is_unnamed && volume.users.is_empty() && is_random_name(&volume.name);
+        (is_named || is_stray && self.allows(Feature::Data))
+            && volume.standing != Standing::Forgotten
             || volume.is_displaced
             || volume.users.iter().any(needs)
     }
@@ -203,7 +206,10 @@ impl Store {
         volume.is_displaced &= usage != Some(Usage::Using);
         let service = self.service(task.service_id);
         let stack = service.and_then(|service| service.spec.labels.get(NAMESPACE_LABEL));
-        let owner = stack.filter(|stack| volume.name.starts_with(&format!("{stack}_")));
+        let owner = stack.filter(|stack| {
+            matches!(volume.kind, VolumeKind::Unnamed(_))
+                || volume.name.starts_with(&format!("{stack}_"))
+        });
         volume.stack = volume.stack.max(owner.cloned());
         volume.set_usage(&task.service_name, task.slot, usage);
         self.set_volume(now, volume);
