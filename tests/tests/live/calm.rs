@@ -48,7 +48,7 @@ fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Resu
     lab.service(
         "m1",
         "free",
-        "--volume-affinity preferred --mount src=elsewhere,dst=/data",
+        "-l shoal.volume-affinity=preferred --mount src=elsewhere,dst=/data",
         &["sleep", "1000"],
     )?;
     converged(&lab, "m1", "db", "1/1")?;

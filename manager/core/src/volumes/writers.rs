@@ -62,17 +62,18 @@ fn is_external(mount: &Mount) -> bool {
 /// Returns the local volumes that a service of a stack writes, unless they are external, or the stack writes them
 /// already.
 pub fn begun_names<'a>(store: &'a Store, spec: &'a ServiceSpec) -> Vec<&'a str> {
-    let Some(stack) = stack_of(spec).filter(|_| store.allows(Feature::Data)) else {
-        return Vec::new();
-    };
-    let is_begun = |name: &&str| {
+    // The services of a request get the label of their stack only later.
+    let is_begun = |mount: &&Mount| {
+        let name = &mount.source;
+        let stack = stack_of(spec).or(mount.volume_labels.get(NAMESPACE_LABEL));
         let mut others = store.services_mounting(name).map(|service| &service.spec);
-        !name.contains("{{")
-            && !others.any(|other| stack_of(other) == Some(stack) && other.writes_volume(name))
+        store.allows(Feature::Data)
+            && !is_external(mount)
+            && !name.contains("{{")
+            && !others.any(|other| stack_of(other) == stack && other.writes_volume(name))
     };
-    let own = store.common_names(spec).filter(|mount| !is_external(mount));
-    let names = own.map(|mount| mount.source.as_str());
-    names.filter(is_begun).collect()
+    let begun = store.common_names(spec).filter(is_begun);
+    begun.map(|mount| mount.source.as_str()).collect()
 }
 
 fn of_stacks(store: &Store, spec: &ServiceSpec) -> Option<String> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use futures::future::try_join_all;
 use serde::Deserialize as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use shoal_api_types::{Labels, Node, PayloadSpec, ResolveImage, ServiceSpec};
 use shoal_cli_client::context::Context;
 use shoal_cli_client::{ApiError, Client};
@@ -30,8 +30,16 @@ pub(super) async fn rehearse(shoal: &Client, group: &mut Group) -> anyhow::Resul
         let spec = ServiceSpec::deserialize(&service.shoal_spec)?;
         let mut networks = group.networks.clone();
         networks.retain(|one| spec.attachments().iter().any(|to| to.target == one.name));
+        // An import keeps the writers that a volume has, but a deployment would refuse a second one.
+        let mut reader = service.shoal_spec.clone();
+        let mounts = reader.pointer_mut("/TaskTemplate/ContainerSpec/Mounts");
+        for mount in mounts.and_then(Value::as_array_mut).into_iter().flatten() {
+            if mount["Type"] == "volume" && mount["Source"].as_str() > Some("") {
+                mount["ReadOnly"] = true.into();
+            }
+        }
         let request = json!({
-            "Services": [{"Spec": service.shoal_spec}],
+            "Services": [{"Spec": reader}],
             "Networks": networks,
             "Secrets": secrets,
             "Configs": configs,

@@ -218,7 +218,7 @@ mod tests {
         ];
         assert_eq!(
             announcement(&group.map(volume), "w2"),
-            "Moving data (2kB), logs from w1 to w2, with backup, db."
+            "Moving volume data (2kB), volume logs from w1 to w2, with backup, db."
         );
     }
 }

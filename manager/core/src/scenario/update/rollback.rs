@@ -1,9 +1,11 @@
 //! Rollbacks, by a failed update and by the user.
 
 use shoal_proto::control::ControlRequest;
+use shoal_proto::object::{Task, TaskState};
 use shoal_proto::spec::{FailureAction, UpdateConfig};
 
 use super::{config, failed, message, started};
+use crate::store::change::Change;
 use crate::testing::{Fate, image};
 
 #[test]
@@ -214,4 +216,29 @@ fn a_service_knows_since_when_it_has_its_image() {
     assert_eq!(world.update_state(web), "rollback_completed");
     assert!(created < updated);
     assert_eq!(world.service(web).image_since, created);
+}
+
+#[test]
+fn a_rollback_that_changes_no_task_completes_beside_a_crash() {
+    let (mut world, web) = started(config(), 1);
+    world.update(web, |spec| image(spec, "web:2"));
+    for _ in 0..3 {
+        world.run();
+        world.pass(60);
+    }
+    world.scale(web, 2);
+    world.run();
+
+    // After the correction of a clock, an earlier task can look like one of the rollback.
+    let mut task = Task::clone(&world.running(web)[0]);
+    task.running_since = world.now;
+    world.apply(&[Change::update(task.clone())]);
+    let version = world.service(web).meta.version;
+    let rollback = ControlRequest::RollbackService { id: web, version };
+    world.request(rollback).expect("rolled back");
+    world.report(task.id, TaskState::Failed);
+    world.run();
+    world.pass(60);
+    world.run();
+    assert_eq!(world.update_state(web), "rollback_completed");
 }

@@ -82,11 +82,12 @@ pub(crate) fn keep_delay(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &
 
 /// Returns whether this pass has stopped a task that counts as failed. The next pass then decides what follows.
 pub(crate) fn has_new_failures(service: &Service, states: &[SlotState<'_>]) -> bool {
-    let counted = service
-        .update_status
-        .as_ref()
-        .map_or(0, |status| status.failed_slots);
-    states.iter().filter_map(SlotState::culprit).count() as u64 > counted
+    // Nothing judges an update that changes no slot, such as the rollback of a scaling.
+    let status = service.update_status.as_ref();
+    status.is_some_and(|status| {
+        let culprits = states.iter().filter_map(SlotState::culprit);
+        status.total_slots > 0 && culprits.count() as u64 > status.failed_slots
+    })
 }
 
 /// Returns the service with a running update whose slots are counted; `None` if no slot has to change now.
