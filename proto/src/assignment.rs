@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{
     AttachmentId, CertificateId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeId,
 };
-use crate::network::encryption::{PeerRecord, TunnelSpec};
+use crate::network::encryption::{PeerRecord, TunnelRecord, TunnelSpec};
 use crate::network::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use crate::network::subnets::{Subnet, Subnets};
 use crate::object::{Attachment, Config, Secret, Task};
@@ -48,6 +48,7 @@ pub enum AssignmentKey {
     Proxy,
     Route(ServiceId),
     Certificate(CertificateId),
+    Tunnel,
 }
 
 /// The owner of an address on a network.
@@ -80,6 +81,7 @@ pub enum AssignmentItem {
     Proxy(Arc<ProxyRecord>),
     Route(Arc<RouteRecord>),
     Certificate(Arc<CertificateRecord>),
+    Tunnel(Arc<TunnelRecord>),
 }
 
 impl AssignmentItem {
@@ -95,6 +97,7 @@ impl AssignmentItem {
             Self::Task(task) => AssignmentKey::Task(task.id),
             Self::Attachment(attachment) => AssignmentKey::Attachment(attachment.id),
             Self::Volume(record) => AssignmentKey::Volume(record.mark.id),
+            Self::Tunnel(_) => AssignmentKey::Tunnel,
             Self::Proxy(_) => AssignmentKey::Proxy,
             Self::Route(record) => AssignmentKey::Route(record.service),
             Self::Certificate(record) => {

@@ -7,7 +7,7 @@ use super::host::{SERVICE_PRIVILEGES, set_service_privileges};
 use super::row::{Allowed, Extended, Extension, Flag, Group, parse_duration};
 use super::{BOOT_ALONE, access, images, routes};
 use crate::network::bandwidth::Rate;
-use crate::network::encryption::DEFAULT_PORT;
+use crate::network::encryption::{Coverage, DEFAULT_PORT};
 use crate::object::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, VolumeAffinity};
 use crate::syntax::boolean;
@@ -188,7 +188,7 @@ const NETWORKS: Group<ClusterSpec> = Group {
             help: "Encrypt the traffic of all overlay networks, including the routing mesh",
             flag: Flag::Switch,
             values: "true or false",
-            default: "false",
+            default: "true, in upgraded clusters after a trial",
             example: "true",
             is_secret: false,
             deployer: Allowed::Nothing,
@@ -320,6 +320,34 @@ fn set_excluded_subnets(spec: &mut ClusterSpec, text: &str) -> Option<()> {
         false => text.split(',').map(subnet).collect::<Option<_>>()?,
     };
     (subnets.len() <= 256).then(|| spec.excluded_subnets = subnets)
+}
+
+impl ClusterSpec {
+    /// Returns the value of `--encrypt-networks`; `None` if nobody has set it.
+    pub fn encryption_wish(&self) -> Option<bool> {
+        // Release 0.5 stores the same typed field for `false` as for no setting.
+        let is_set = self.labels.contains_key(ENCRYPT_NETWORKS);
+        (is_set || self.encryption.covers_all).then_some(self.encryption.covers_all)
+    }
+}
+
+impl Coverage {
+    /// Returns the state of a new cluster, which has no path to lose.
+    pub fn of_new(spec: &ClusterSpec) -> Self {
+        match spec.encryption_wish() {
+            Some(false) => Self::Chosen,
+            Some(true) | None => Self::All,
+        }
+    }
+
+    /// Returns the state of a cluster that rises to level 6.
+    pub fn of_upgraded(spec: &ClusterSpec) -> Self {
+        match spec.encryption_wish() {
+            Some(false) => Self::Chosen,
+            None => Self::Wanted,
+            Some(true) => Self::All,
+        }
+    }
 }
 
 fn set_encrypt_networks(spec: &mut ClusterSpec, text: &str) -> Option<()> {

@@ -10,6 +10,8 @@ use super::backup::Target;
 use super::certificate::RouteKeys;
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::id::{ClusterId, NodeId};
+use crate::level::Feature;
+use crate::network::encryption::Coverage;
 use crate::spec::{AddressPools, ClusterSpec, Retention};
 use crate::time::Timestamp;
 
@@ -62,6 +64,8 @@ pub struct Cluster {
     pub route_guards: BTreeMap<String, BTreeMap<String, crate::network::route::Guard>>,
     #[serde(skip_serializing_if = "RouteKeys::is_empty")]
     pub route_keys: RouteKeys,
+    #[serde(skip_serializing_if = "crate::codec::is_default")]
+    pub encryption_coverage: Coverage,
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.
@@ -85,6 +89,14 @@ impl Cluster {
     pub fn is_unconfirmed(&self) -> bool {
         let recovery = self.recovery.as_ref();
         recovery.is_some_and(|last| last.is_unconfirmed)
+    }
+
+    /// Returns whether all overlay networks are encrypted, whatever their options say.
+    pub fn encrypts_all(&self) -> bool {
+        match Feature::Encryption.is_in(self.level) {
+            true => self.encryption_coverage == Coverage::All,
+            false => self.spec.encryption.covers_all,
+        }
     }
 
     /// Returns whether a node was removed. Its certificate may still be valid.

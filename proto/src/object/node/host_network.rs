@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::network::encryption::PublicKey;
+use crate::network::encryption::{PassedTrial, PublicKey};
 use crate::spec::Protocol;
 
 /// TCP port for images. Swarm uses it between all nodes, too, so firewalls already allow it.
@@ -49,7 +49,7 @@ pub struct HostNetwork {
     /// Nodes that the traffic of encrypted networks does not reach, or not in full size.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub faulty_tunnels: BTreeMap<NodeId, PathFault>,
-    /// The key for encrypted networks; `None` if the daemon has had no such network.
+    /// The key for encrypted networks; `None` if the daemon has needed no tunnel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnel_key: Option<PublicKey>,
     /// Ports of the routing mesh that the node leaves to their earlier user.
@@ -57,6 +57,12 @@ pub struct HostNetwork {
     /// The reason why the node does not serve its routes, as text for users; empty if it does.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub proxy_error: String,
+    /// The reason why the node cannot open its tunnel, as text for users; empty if it can, or needs none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tunnel_error: String,
+    /// `None` outside a trial of the tunnels, and until the node has passed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passed_trial: Option<PassedTrial>,
 }
 
 /// A fault of the data path between two nodes.

@@ -46,8 +46,6 @@ pub enum Obstacle {
     MovingVolume,
     /// A volume belongs to a plugin, or lies on a shared file system.
     SharedVolume,
-    /// A network that spans several nodes is encrypted, and its keys end with a reboot.
-    EncryptedNetwork,
 }
 
 impl Cluster {
