@@ -22,6 +22,8 @@ use shoal_manager_core::cluster::autolock::next_key;
 use shoal_manager_core::control::initial_networks;
 use shoal_manager_core::store::change::Change;
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::level::Feature;
+use shoal_proto::network::encryption::Coverage;
 use shoal_proto::object::{Cluster, ManagerMember, Node, RootCa};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, NodeSpec};
 use shoal_proto::wire::ca_server::CaServer;
@@ -533,6 +535,10 @@ impl Inner {
         let networks = initial_networks(&mut self.entropy(), &spec.pools, &avoided);
         let cluster = Cluster {
             id: self.identity().cluster_id(),
+            encryption_coverage: match Feature::Encryption.is_in(self.options.level) {
+                true => Coverage::of_new(&spec.cluster),
+                false => Coverage::Chosen,
+            },
             spec: spec.cluster,
             pools: spec.pools,
             root_ca: spec.root,

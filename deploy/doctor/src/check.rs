@@ -167,9 +167,6 @@ checks! {
     BOOT_VOLUME = "boot-volume", Note,
         "a service would not come back after a reboot without managers, because another node may \
          write its data";
-    BOOT_NETWORK = "boot-network", Note,
-        "after a reboot without managers, tasks on encrypted networks reach only their own node: \
-         keep a majority of the managers on separate power";
 
     // Volumes
     BACKUP_PASSWORD = "backup-password", Error,

@@ -37,7 +37,7 @@ use shoal_proto::object::Task;
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
-use crate::network::encryption;
+use crate::network::encryption::{self, ring};
 use crate::slot::restraint::restraint;
 use crate::store::{Event, Store};
 
@@ -76,6 +76,7 @@ fn own_data(store: &Store, node: NodeId) -> (AssignmentSet, BTreeSet<NetworkId>)
     );
     put.extend(crate::volumes::records(store, node).map(AssignmentItem::Volume));
     put.extend(routes::records(store, node));
+    put.extend(ring::record(store, node));
     let needs = Needs::of(store, node);
     put.extend(
         needs
@@ -206,9 +207,7 @@ impl Hub {
     /// Moves to a newer version of the store and returns the messages for all affected nodes.
     pub fn advance(&mut self, store: &Store) -> Vec<(NodeId, Message)> {
         let old = std::mem::replace(&mut self.store, store.clone());
-        let is_switched =
-            encryption::settings(&old).covers_all != encryption::settings(store).covers_all;
-        if is_switched {
+        if encryption::covers_all(&old) != encryption::covers_all(store) {
             // All networks have changed, so every node gets its complete data.
             self.contents.clear();
             let nodes: Vec<NodeId> = self.sequences.keys().copied().collect();
@@ -331,6 +330,7 @@ impl Hub {
             }
         }
 
+        self.tunnels(old, &touched, &mut per_node);
         self.payloads(&touched, &mut per_node);
         self.routes(old, events, &mut per_node);
         per_node
@@ -449,6 +449,20 @@ impl Hub {
                 .or_default()
                 .own
                 .insert(AssignmentKey::Attachment(id), item);
+        }
+    }
+
+    fn tunnels(
+        &self,
+        old: &Store,
+        touched: &Touched<'_>,
+        per_node: &mut BTreeMap<NodeId, Difference>,
+    ) {
+        for (node, record) in ring::changed(old, &self.store, &touched.nodes) {
+            if self.sequences.contains_key(&node) {
+                let own = &mut per_node.entry(node).or_default().own;
+                own.insert(AssignmentKey::Tunnel, record);
+            }
         }
     }
 

@@ -26,6 +26,7 @@ use shoal_proto::time::Timestamp;
 
 use crate::data::mover;
 use crate::network::allocator;
+use crate::network::encryption::switch;
 use crate::scheduler;
 use crate::scheduler::reclaim;
 use crate::services::job;
@@ -66,6 +67,8 @@ pub struct Dirty {
     pub specs: BTreeSet<ServiceId>,
     /// Whether the changes are unknown, so that every spec may be new.
     pub all_specs: bool,
+    /// Whether the cluster waits to encrypt all networks, and an obstacle may have ended.
+    pub encryption: bool,
 }
 
 impl Dirty {
@@ -125,6 +128,9 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     reaper::delete_networks(&mut draft, &removed);
     for id in &dirty.stacks {
         stack::reconcile(&mut draft, *id);
+    }
+    if dirty.everything || dirty.encryption {
+        switch::advance(&mut draft);
     }
     draft.finish()
 }

@@ -21,6 +21,7 @@ use shoal_agent::executor::{Controller, End, Executor, Exit, LogItems, LogOption
 use shoal_agent::volumes::VolumeDisk;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
+use shoal_proto::network::encryption::{PassedTrial, TunnelSpec};
 use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Mount, Platform, PortConfig, ResourceAmount};
@@ -571,19 +572,24 @@ impl Controller for Simulated {
 }
 
 impl Engine {
-    /// Returns a report with a key while the node has an encrypted network.
-    fn host_network(&self) -> Option<Arc<HostNetwork>> {
+    /// Returns a report with a key while the node needs a tunnel. Each trial succeeds.
+    fn host_network(&self) -> Arc<HostNetwork> {
         let view = self.containers.networks();
-        let tunnel = view.networks.values().find_map(|one| one.record.tunnel)?;
-        let name = format!(
-            "{:32}",
-            format!("{} {}", tunnel.key_generation, self.hostname)
-        );
-        Some(Arc::new(HostNetwork {
+        let key = |tunnel: TunnelSpec| {
+            let name = format!("{} {}", tunnel.key_generation, self.hostname);
+            format!("{name:32}").as_bytes().first_chunk().copied()
+        };
+        let trial = view.tunnel.as_ref().filter(|record| record.is_trial);
+        Arc::new(HostNetwork {
+            cluster_port: 2377,
             contacted: Some(Vec::new()),
-            tunnel_key: name.as_bytes().first_chunk().copied(),
+            tunnel_key: view.tunnel_spec().and_then(key),
+            passed_trial: trial.map(|record| PassedTrial {
+                port: record.spec.port,
+                neighbours: record.neighbours.keys().copied().collect(),
+            }),
             ..HostNetwork::default()
-        }))
+        })
     }
 }
 
@@ -607,7 +613,7 @@ impl Executor for Engine {
                 ("Log".to_owned(), "json-file".to_owned()),
             ],
             data_path_addr: *self.address.lock(),
-            host_network: self.host_network(),
+            host_network: Some(self.host_network()),
             ..NodeDescription::default()
         })
     }

@@ -7,7 +7,7 @@ use shoal_proto::object::alone::Obstacle;
 
 use super::stack_file::settings;
 use super::{Cluster, Service};
-use crate::check::{BOOT_NETWORK, BOOT_OFF, BOOT_SECRETS, BOOT_VOLUME, Check};
+use crate::check::{BOOT_OFF, BOOT_SECRETS, BOOT_VOLUME, Check};
 use crate::finding::{Finding, Object};
 
 /// Number of services that a finding names.
@@ -15,19 +15,13 @@ const NAMED: usize = 5;
 const STORE_ALL: &str = "shoal swarm update --store-secrets all";
 
 /// The obstacles that have one cure for all services, each with the words before the names of these.
-const OF_CLUSTER: [(Obstacle, Check, &str, &str); 3] = [
+const OF_CLUSTER: [(Obstacle, Check, &str, &str); 2] = [
     (Obstacle::Secrets, BOOT_SECRETS, "the secrets of", STORE_ALL),
     (
         Obstacle::RouteKeys,
         BOOT_SECRETS,
         "the keys for the routes of",
         STORE_ALL,
-    ),
-    (
-        Obstacle::EncryptedNetwork,
-        BOOT_NETWORK,
-        "the tasks of",
-        "shoal node ls --filter role=manager",
     ),
 ];
 
@@ -169,7 +163,6 @@ mod tests {
                 "boot-volume",
                 "--boot-alone=false s0",
             ),
-            (Obstacle::EncryptedNetwork, "boot-network", "node ls"),
         ] {
             assert_only(&check(&cluster(1, obstacle)), id, cure);
         }

@@ -43,8 +43,8 @@ pub(super) fn update(
     }
     specs::check_cluster(spec, store)?;
     crate::cluster::privileges::check_cluster(spec, store)?;
-    crate::network::encryption::check_cluster(spec.encryption, store)?;
     let mut updated = Cluster::clone(cluster);
+    updated.encryption_coverage = crate::network::encryption::next_coverage(spec, store)?;
     updated.spec = (**spec).clone();
     updated.longest_cert_expiry = cluster
         .longest_cert_expiry

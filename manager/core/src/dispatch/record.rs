@@ -18,6 +18,7 @@ use shoal_proto::spec::{PortConfig, PublishMode};
 
 use super::backends::Backends;
 use crate::network::allocator::former_networks;
+use crate::network::encryption::ring::takes_part;
 use crate::network::encryption::tunnel_of;
 use crate::network::hosts::{answers_probes, data_address};
 use crate::slot::restraint::restraint;
@@ -82,6 +83,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || old.status.silent != new.status.silent
         || old.ingress_address != new.ingress_address
         || old.tunnel != new.tunnel
+        || takes_part(old) != takes_part(new)
         || level(old) != level(new)
 }
 

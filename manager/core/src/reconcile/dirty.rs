@@ -7,7 +7,7 @@ use shoal_proto::object::{Network, Node, Service, Slot, Task, TaskState, Volume,
 use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
 
 use super::Dirty;
-use crate::network::allocator;
+use crate::network::{allocator, encryption};
 use crate::services::rollout::rebalance::separation;
 use crate::services::update;
 use crate::slot::drain;
@@ -23,6 +23,7 @@ impl Dirty {
     pub fn of(store: &Store, events: &[&Event]) -> Self {
         let mut dirty = Self {
             stacks: stacks_of(store, events),
+            encryption: may_allow_encryption(store, events),
             ..Self::default()
         };
         for event in events {
@@ -375,6 +376,12 @@ impl Dirty {
             );
         }
     }
+}
+
+/// Returns whether the cluster waits to encrypt all networks, and more than its tasks has changed.
+fn may_allow_encryption(store: &Store, events: &[&Event]) -> bool {
+    let is_other = |event: &&Event| !matches!(event.after, Some(Object::Task(_)));
+    encryption::coverage(store).is_pending() && events.iter().any(is_other)
 }
 
 fn has_failures(service: &Service) -> bool {

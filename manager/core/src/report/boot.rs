@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::id::NodeId;
 use shoal_proto::object::alone::{Obstacle, Restraint};
 use shoal_proto::object::{Cluster, Service, Task};
 use shoal_proto::spec::{Mount, MountKind, NodeRole, RestartCondition, is_shared_file_system};
 
-use crate::network::encryption::is_encrypted;
 use crate::network::routes::serves;
 use crate::slot::restraint::{of_volumes, restraint};
 use crate::store::{Place, Store};
@@ -37,8 +36,6 @@ struct Site<'a> {
     /// The nodes that serve routes.
     proxies: BTreeSet<NodeId>,
     has_keyless_proxy: bool,
-    /// The encrypted networks that span several nodes.
-    tunnels: BTreeSet<NetworkId>,
 }
 
 impl<'a> Site<'a> {
@@ -55,12 +52,9 @@ impl<'a> Site<'a> {
             proxies.extend(serves(store, node).then_some(node.id));
         }
 
-        let encrypted = store.networks().filter(|one| is_encrypted(store, one));
-        let is_spread = |id: &NetworkId| BTreeSet::from_iter(store.network_members(*id)).len() > 1;
         Self {
             store,
             has_keyless_proxy: !proxies.is_disjoint(&keyless),
-            tunnels: encrypted.map(|one| one.id).filter(is_spread).collect(),
             locked,
             keyless,
             proxies,
@@ -76,14 +70,11 @@ impl<'a> Site<'a> {
 
             let lacks_secrets =
                 !task.spec.container.secrets.is_empty() && self.keyless.contains(&node);
-            let mut networks = task.networks.iter();
-            let needs_tunnel = networks.any(|one| self.tunnels.contains(&one.network));
             found.extend(lacks_secrets.then_some(Obstacle::Secrets));
             found.extend(
                 self.lacks_keys(service, node)
                     .then_some(Obstacle::RouteKeys),
             );
-            found.extend(needs_tunnel.then_some(Obstacle::EncryptedNetwork));
             found.extend(match has_shared_volume(self.store, task) {
                 true => Some(Obstacle::SharedVolume),
                 false => of_volumes(self.store, task),

@@ -489,11 +489,6 @@ fn the_report_names_what_would_not_come_back_unless_a_user_has_chosen_so() {
         one.spec.secret_storage = Some(SecretStorage::All)
     });
     assert_eq!(found(&world), of_volumes);
-    change_cluster(&mut world, |one| one.spec.encryption.covers_all = true);
-    assert_eq!(
-        obstacles(&world.store)["site"],
-        [Obstacle::EncryptedNetwork].into()
-    );
     change_cluster(&mut world, |one| one.spec.boots_alone = Some(false));
     assert_eq!(found(&world), "");
 }

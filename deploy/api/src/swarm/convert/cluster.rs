@@ -170,7 +170,7 @@ pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiErro
         body.subnet_size,
         body.data_path_port,
     )?;
-    if !spec.encryption.is_default() {
+    if !spec.encryption.is_default() || spec.encryption_wish().is_none() {
         shoal_manager_core::network::encryption::check_ports_differ(
             spec.encryption.tunnel.port,
             pools.data_path_port,

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::control::ControlRequest;
+use shoal_proto::extension::{ENCRYPT_NETWORKS, Extended};
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::network::encryption::{DEFAULT_PORT, OPTION};
-use shoal_proto::object::host_network::HostNetwork;
+use shoal_proto::network::encryption::{DEFAULT_PORT, OPTION, PassedTrial, TunnelRecord};
+use shoal_proto::object::host_network::{HostNetwork, PathFault};
 use shoal_proto::spec::{PortConfig, ServiceSpec};
 
 use super::*;
 use crate::dispatch::{Hub, full};
 use crate::report::trouble::hosts;
+use crate::store::migrate::raise;
 use crate::testing::{World, attachable, global, joining, on, port, replicated, with_task};
 
 fn encrypted(name: &str) -> NetworkSpec {
@@ -31,10 +33,57 @@ fn report_key(world: &mut World, node: u128, key: u8) {
     });
 }
 
+fn report(world: &mut World, node: u128, change: impl FnOnce(&mut HostNetwork)) {
+    world.change_node(node, |node| {
+        let host = &mut node.description.as_mut().unwrap().host_network;
+        change(Arc::make_mut(host.get_or_insert_default()));
+    });
+}
+
+/// Lets the nodes with these numbers report a key, and answers from all others.
+fn pass_trial(world: &mut World, nodes: impl IntoIterator<Item = u8>) {
+    let passed = PassedTrial {
+        port: settings(&world.store).tunnel.port,
+        neighbours: world.store.nodes().map(|node| node.id).collect(),
+    };
+    for node in nodes {
+        report(world, node.into(), |host| {
+            host.tunnel_key = Some([node; 32]);
+            host.passed_trial = Some(passed.clone());
+        });
+    }
+    world.run();
+}
+
+fn wish(world: &mut World, is_on: bool) -> Result<(), Failure> {
+    let mut spec = world.store.cluster().unwrap().spec.clone();
+    spec.labels
+        .insert(ENCRYPT_NETWORKS.to_owned(), is_on.to_string());
+    update(world, spec.with_extensions().unwrap())
+}
+
+fn upgrade(world: &mut World) {
+    let changes = raise(&world.store, Feature::Encryption.level());
+    world.apply(&changes);
+    world.run();
+}
+
+#[track_caller]
+fn assert_obstacle(world: &mut World, expected: &str) {
+    world.run();
+    let obstacle = switch::obstacle(&world.store).unwrap();
+    assert!(obstacle.contains(expected), "{obstacle}");
+    assert!(!covers_all(&world.store));
+}
+
 fn change(world: &mut World, change: impl FnOnce(&mut EncryptionSpec)) -> Result<(), Failure> {
-    let cluster = world.store.cluster().unwrap();
-    let mut spec = cluster.spec.clone();
+    let mut spec = world.store.cluster().unwrap().spec.clone();
     change(&mut spec.encryption);
+    update(world, spec)
+}
+
+fn update(world: &mut World, spec: ClusterSpec) -> Result<(), Failure> {
+    let cluster = world.store.cluster().unwrap();
     let request = ControlRequest::UpdateCluster {
         version: cluster.meta.version,
         spec: Box::new(spec),
@@ -108,6 +157,13 @@ impl Copies {
 
     fn of_node(&self, node: u128) -> impl Iterator<Item = &AssignmentItem> {
         self.items[&NodeId::from_bits(node)].values()
+    }
+
+    fn tunnel(&self, node: u128) -> Option<&TunnelRecord> {
+        self.of_node(node).find_map(|item| match item {
+            AssignmentItem::Tunnel(record) => Some(&**record),
+            _ => None,
+        })
     }
 
     /// Returns the number and the first byte of the key of each peer.
@@ -194,13 +250,111 @@ fn the_setting_covers_the_mesh() {
     let mut copies = Copies::of(&world);
     copies.follow(&mut world);
     report_key(&mut world, 2, 2);
-    change(&mut world, |spec| spec.covers_all = true).unwrap();
+    wish(&mut world, true).unwrap();
+    copies.follow(&mut world);
+    assert_eq!(copies.peers(2), []);
+    assert!(copies.tunnel(2).unwrap().is_trial);
+
+    pass_trial(&mut world, 1..=2);
     copies.follow(&mut world);
     assert_eq!(copies.peers(2), [(1, 1), (2, 2)]);
 
-    change(&mut world, |spec| spec.covers_all = false).unwrap();
+    wish(&mut world, false).unwrap();
     copies.follow(&mut world);
     assert_eq!(copies.peers(2), []);
+    assert_eq!(copies.tunnel(2), None);
+}
+
+#[test]
+fn an_upgraded_cluster_switches_when_all_nodes_have_passed_the_trial() {
+    let mut world = World::with_level(3, 5);
+    let set_level = |world: &mut World, level| {
+        world.change_node(3, |node| node.description.as_mut().unwrap().level = level);
+    };
+    set_level(&mut world, 5);
+    upgrade(&mut world);
+    pass_trial(&mut world, 1..=2);
+    assert_obstacle(&mut world, "n3 runs an older release");
+    assert_eq!(ring::record(&world.store, NodeId::from_bits(3)), None);
+
+    set_level(&mut world, 6);
+    report(&mut world, 3, |host| {
+        host.faulty_tunnels = [(NodeId::from_bits(1), PathFault::Blocked)].into();
+    });
+    assert_obstacle(&mut world, "with n1 is blocked: allow UDP port 7946");
+    assert!(wish(&mut world, true).is_err());
+
+    report(&mut world, 3, |host| host.faulty_tunnels.clear());
+    pass_trial(&mut world, [3]);
+    assert!(covers_all(&world.store));
+    assert!(world.store.cluster().unwrap().spec.labels.is_empty());
+}
+
+#[test]
+fn an_upgrade_keeps_each_choice() {
+    for is_on in [false, true] {
+        let mut world = World::with_level(1, 5);
+        wish(&mut world, is_on).unwrap();
+        assert_eq!(covers_all(&world.store), is_on);
+
+        upgrade(&mut world);
+        assert_eq!(covers_all(&world.store), is_on);
+        assert!(!coverage(&world.store).is_pending());
+    }
+}
+
+#[test]
+fn a_lost_node_and_a_narrow_network_with_ipv6_refuse_the_switch() {
+    let mut world = World::new(2);
+    let mut spec = attachable("narrow");
+    spec.driver_options = [("com.docker.network.driver.mtu".into(), "1380".into())].into();
+    spec.mtu_is_of_path = true;
+    spec.ipv6 = true;
+    spec.ipv6_subnet = "fd00::/64".parse().ok();
+    world.create_network(spec);
+    world.run();
+    let refusal = wish(&mut world, true).unwrap_err();
+    assert!(refusal.message.contains("an MTU of 1390"), "{refusal}");
+
+    world.lose(2);
+    let refusal = wish(&mut world, true).unwrap_err();
+    assert!(refusal.message.contains("n2 is absent"), "{refusal}");
+}
+
+#[test]
+fn a_trial_takes_no_port_from_a_service() {
+    let mut world = World::with_level(1, 5);
+    let service = world.create(publishing(PortConfig {
+        protocol: Protocol::Udp,
+        ..port(DEFAULT_PORT, 53)
+    }));
+    upgrade(&mut world);
+    assert_obstacle(&mut world, "published by service public");
+    assert_eq!(coverage(&world.store), Coverage::Wanted);
+
+    world.remove(service);
+    world.run();
+    assert_eq!(coverage(&world.store), Coverage::Trial);
+}
+
+#[test]
+fn a_node_has_few_neighbours_and_its_join_concerns_only_these() {
+    let mut world = World::new(40);
+    wish(&mut world, true).unwrap();
+    pass_trial(&mut world, 1..=40);
+    world.add_node(41);
+    let mut copies = Copies::of(&world);
+
+    let joined = NodeId::from_bits(41);
+    report_key(&mut world, 41, 41);
+    assert_eq!(copies.follow(&mut world), 9);
+
+    let neighbours = &copies.tunnel(41).unwrap().neighbours;
+    assert_eq!(neighbours.len(), 8);
+    for other in neighbours.keys() {
+        let theirs = &copies.tunnel(other.bits()).unwrap().neighbours;
+        assert!(theirs.contains_key(&joined));
+    }
 }
 
 #[test]
@@ -242,7 +396,8 @@ fn the_mtu_of_a_path_leaves_room_for_all_headers() {
     };
 
     assert_eq!(mtu(&mut world), Some(1350));
-    change(&mut world, |spec| spec.covers_all = true).unwrap();
+    wish(&mut world, true).unwrap();
+    pass_trial(&mut world, [1]);
     assert_eq!(mtu(&mut world), Some(1290));
     world.change_node(1, |node| {
         node.description.as_mut().unwrap().data_path_addr = "2001:db8::1".parse().ok();

@@ -6,6 +6,7 @@ use shoal_proto::object::problem::receiver::Receiver;
 use super::nodes::Voter;
 use super::{Kind, Trouble};
 use crate::network::allocator::Shortage;
+use crate::network::encryption::switch;
 use crate::report::doctor;
 use crate::store::Store;
 
@@ -15,6 +16,7 @@ const FAILED_ATTEMPTS: u32 = 2;
 pub(super) fn all(store: &Store, voters: Option<&[Voter]>) -> Vec<Trouble> {
     let mut all = Vec::from_iter(voters.map_or_else(|| Some(no_leader()), of_majority));
     all.extend(store.networks().filter_map(|one| of_network(store, one)));
+    all.extend(switch::obstacle(store).map(unencrypted));
     all.extend(store.receivers().filter_map(|one| of_receiver(one)));
     all
 }
@@ -44,6 +46,13 @@ fn of_network(store: &Store, network: &Network) -> Option<Trouble> {
     };
     let summary = format!("network {name} uses {used} of {usable} addresses, and does not grow");
     Some(Trouble::new(kind, name, summary, found.command).with_detail(found.reason))
+}
+
+fn unencrypted(obstacle: String) -> Trouble {
+    let summary = "overlay traffic is not encrypted yet";
+    Trouble::new(Kind::Unencrypted, "", summary, doctor::COMMAND)
+        .with_detail(obstacle)
+        .with_advice("on a trusted network, run `shoal swarm update --encrypt-networks=false`")
 }
 
 /// The reason may name the receiver's host, which only admins may see.

@@ -98,8 +98,13 @@ impl Host<'_> {
         if !network.faulty_paths.is_empty() || !network.faulty_tunnels.is_empty() {
             let tunnel_port = encryption::settings(self.store).tunnel.port;
             self.check_paths(&network.faulty_paths, self.store.data_path_port());
-            self.check_paths(&network.faulty_tunnels, tunnel_port);
+            if !encryption::is_only_tried(self.store) {
+                self.check_paths(&network.faulty_tunnels, tunnel_port);
+            }
             self.check_families(network);
+        }
+        if !network.tunnel_error.is_empty() && !encryption::is_only_tried(self.store) {
+            self.add(Kind::Encryption, &network.tunnel_error);
         }
         self.check_ports(network);
     }

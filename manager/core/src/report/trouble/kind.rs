@@ -139,12 +139,14 @@ kinds! {
     RoutesUnserved = Warn, NodeFault, health: Health::Impaired, node: "routes", doctor: NODE_FAULT;
     /// A manager cannot open the port for users, or cannot serve the dashboard.
     AccessClosed = Warn, NodeFault, health: Health::Impaired, node: "access", doctor: NODE_FAULT;
-    /// A node reports the encryption key of another node.
+    /// A node cannot open its tunnel, or reports the encryption key of another node.
     Encryption = Warn, NodeFault, health: Health::Impaired, node: "encryption", doctor: NODE_FAULT;
     /// An overlay network uses 80 % of its addresses, and does not [grow](../networks/addresses.md).
     NetworkFilling = Warn, Network, doctor: NETWORK_FULL;
     /// Such a network has no free address.
     NetworkFull = Bad, Network, doctor: NETWORK_FULL.released_as(Warn);
+    /// An obstacle keeps the cluster from [encrypting](../networks/encryption.md#switch-a-running-cluster) all networks.
+    Unencrypted = Warn, Unencrypted, doctor: UNENCRYPTED;
 
     /// A task waits for a [volume](../data/volumes.md) that is missing, ambiguous, or on a node that the task
     /// cannot use.
@@ -229,6 +231,7 @@ checks! {
     NODE_FAULT = of_problem("node-fault"), "a node cannot serve a port, a route or a network";
     NETWORK_FULL = of_problem("network-full"),
         "an overlay network has used 80 % of its addresses, and does not grow by itself";
+    UNENCRYPTED = of_problem("unencrypted"), "overlay traffic stays in clear until an obstacle is removed";
     RECEIVER = of_problem("receiver"), "messages about problems do not arrive";
 
     VOLUME_AWAITED = of_each("volume-awaited"), "a task waits for its volume";

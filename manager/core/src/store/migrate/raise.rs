@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::extension::Extended;
 use shoal_proto::level::{FIRST_LEVEL, Feature};
+use shoal_proto::network::encryption::Coverage;
 use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::ServiceSpec;
@@ -71,6 +72,9 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
         spec: extended(&inert::cluster(&cluster.spec, store.level())),
         ..Cluster::clone(cluster)
     };
+    if Feature::Encryption.is_in(level) && !store.allows(Feature::Encryption) {
+        raised.encryption_coverage = Coverage::of_upgraded(&raised.spec);
+    }
     if store.level() < since::RETENTION_FLOORS {
         // Lower levels do not store who has set a retention, so each counts as an admin's.
         let specs = store.services().map(|service| &service.spec);

@@ -9,7 +9,7 @@ use shoal_proto::codec;
 use shoal_proto::extension::Extended;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL};
-use shoal_proto::network::encryption::TunnelEnd;
+use shoal_proto::network::encryption::{Coverage, PassedTrial, TunnelEnd};
 use shoal_proto::network::route::{AcmeSpec, RoutingSpec, parse_routes};
 use shoal_proto::network::subnets::Subnet;
 use shoal_proto::object::ailment::Ailments;
@@ -63,6 +63,7 @@ fn cluster() -> Object {
     )]
     .into();
     cluster.spec.encryption.covers_all = true;
+    cluster.encryption_coverage = Coverage::All;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
     cluster.user_ca = Some(UserCa::default());
@@ -119,6 +120,8 @@ fn node() -> Object {
         host_network: Some(Arc::new(HostNetwork {
             faulty_tunnels: [(node.id, PathFault::Blocked)].into(),
             tunnel_key: Some([1; 32]),
+            tunnel_error: "the port is taken".into(),
+            passed_trial: Some(PassedTrial::default()),
             proxy_error: "a port is taken".into(),
             contacted: Some(vec!["10.1.0.0/24".parse().unwrap()]),
             ..HostNetwork::default()

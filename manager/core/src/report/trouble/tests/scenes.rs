@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::network::encryption::Coverage;
 use shoal_proto::network::requests::SiteFailure;
 use shoal_proto::network::route::parse_routes;
 use shoal_proto::object::backup::check::{Extent, Finding};
@@ -84,14 +85,8 @@ fn break_cluster(world: &mut World, kind: Kind) {
         }
         Kind::AccessClosed => sicken(world, kind),
         Kind::RoutesUnserved => report(world, |host| host.proxy_error = "taken".into()),
-        Kind::Encryption => {
-            world.add_node(2);
-            world.change_node(2, |node| {
-                let host = &mut node.description.as_mut().unwrap().host_network;
-                Arc::make_mut(host.get_or_insert_default()).tunnel_key = Some([1; 32]);
-            });
-            report(world, |host| host.tunnel_key = Some([1; 32]));
-        }
+        Kind::Encryption => share_key(world),
+        Kind::Unencrypted => fail_trial(world),
         Kind::NetworkFilling => fill_network(world, 11),
         Kind::NetworkFull => fill_network(world, 15),
         Kind::DataAwaited | Kind::DataLeft | Kind::MoveFailed => break_volume(world, kind),
@@ -123,6 +118,20 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::Receiver => break_receiver(world),
         _ => panic!("{kind:?} needs a scene"),
     }
+}
+
+fn share_key(world: &mut World) {
+    world.add_node(2);
+    world.change_node(2, |node| {
+        let host = &mut node.description.as_mut().unwrap().host_network;
+        Arc::make_mut(host.get_or_insert_default()).tunnel_key = Some([1; 32]);
+    });
+    report(world, |host| host.tunnel_key = Some([1; 32]));
+}
+
+fn fail_trial(world: &mut World) {
+    change_cluster(world, |one| one.encryption_coverage = Coverage::Trial);
+    report(world, |host| host.tunnel_error = "the port is taken".into());
 }
 
 fn break_receiver(world: &mut World) {
