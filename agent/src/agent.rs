@@ -99,6 +99,7 @@ impl<E: Executor> Agent<E> {
     pub async fn run(self, shutdown: CancellationToken) {
         let recording = recorder::run(
             Arc::clone(&self.handle.local),
+            Arc::clone(&self.executor),
             self.options.clone(),
             self.info.subscribe(),
             shutdown.clone(),

@@ -11,6 +11,7 @@ use shoal_proto::assignment::{
 };
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId, VolumeId};
+use shoal_proto::network::encryption::{TunnelRecord, TunnelSpec};
 use shoal_proto::network::route::{CertificateRecord, ProxyRecord, RouteRecord};
 use shoal_proto::object::{Attachment, Config, Secret, Task, TaskState};
 use shoal_proto::volume::VolumeRecord;
@@ -30,11 +31,19 @@ pub struct NetworkView {
     pub proxy: Option<Arc<ProxyRecord>>,
     pub routes: BTreeMap<ServiceId, Arc<RouteRecord>>,
     pub certificates: Vec<Arc<CertificateRecord>>,
+    /// `None` if only encrypted networks need the tunnel.
+    pub tunnel: Option<Arc<TunnelRecord>>,
     /// Whether this state comes from a disk that stores no keys. `certificates` and the key of the hop are then missing.
     pub lacks_keys: bool,
 }
 
 impl NetworkView {
+    /// Returns the settings of the node's tunnel; `None` if the node needs none.
+    pub fn tunnel_spec(&self) -> Option<TunnelSpec> {
+        let ordered = self.tunnel.as_ref().map(|record| record.spec);
+        ordered.or_else(|| self.networks.values().find_map(|one| one.record.tunnel))
+    }
+
     fn set_serving(&mut self, task: &Task, serving: bool) {
         let owner = EndpointOwner::Task(task.id);
         for attachment in &task.networks {
@@ -323,6 +332,7 @@ impl Assignments {
                     view.attachments
                         .insert(attachment.id, Arc::clone(attachment));
                 }
+                AssignmentItem::Tunnel(record) => view.tunnel = Some(Arc::clone(record)),
                 AssignmentItem::Proxy(record) => view.proxy = Some(Arc::clone(record)),
                 AssignmentItem::Route(record) => {
                     view.routes.insert(record.service, Arc::clone(record));

@@ -8,6 +8,7 @@ use futures::stream::BoxStream;
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
+use shoal_proto::network::encryption::PrivateKeys;
 use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::PortConfig;
@@ -49,6 +50,19 @@ pub trait Executor: Send + Sync + 'static {
     /// that simulates many nodes cannot keep a copy for each.
     fn needs_network_contents(&self) -> bool {
         true
+    }
+
+    /// Returns the keys that the node needs to reach its peers after a reboot without managers. May block.
+    fn tunnel_keys(&self) -> PrivateKeys {
+        PrivateKeys::default()
+    }
+
+    /// Takes back the keys that a reboot has removed. A node that has keys keeps them.
+    fn restore_tunnel_keys(
+        &self,
+        _keys: PrivateKeys,
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Returns the volumes of the node; `None` if the engine has none.

@@ -140,6 +140,11 @@ pub(crate) async fn await_boot<E: Executor>(
         return refuse(reason);
     }
 
+    let keys = std::mem::take(&mut stored.tunnel_keys);
+    if let Err(failure) = executor.restore_tunnel_keys(keys).await {
+        tracing::warn!(%failure, "cannot restore the keys, so encrypted networks reach no other node");
+    }
+
     stored.runs.retain(|task, _| marked.contains(task));
     let facts = examine(&stored, executor).await;
     Some(plan(stored, &facts, options.identity.node_id()))
@@ -305,6 +310,7 @@ mod tests {
             })
         };
         let stored = Stored {
+            tunnel_keys: Default::default(),
             format: 5,
             written_at: Timestamp::ZERO,
             addr: [192, 0, 2, 1].into(),

@@ -15,6 +15,7 @@ use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
 use shoal_proto::id::TaskId;
 use shoal_proto::level::{LEVEL, check_format};
+use shoal_proto::network::encryption::PrivateKeys;
 use shoal_proto::time::Timestamp;
 
 use super::roster::Run;
@@ -33,6 +34,9 @@ pub(super) struct Stored {
     pub(super) runs: BTreeMap<TaskId, Run>,
     /// The tasks that an earlier boot has left down, and the reasons. Only reports need them.
     pub(super) left_down: Vec<(String, String)>,
+    /// The peers know only these keys, and no manager could announce a new one.
+    #[serde(default)]
+    pub(super) tunnel_keys: PrivateKeys,
 }
 
 /// The node's private key seals the file. So autolock covers the file, and no other identity opens it.

@@ -22,6 +22,7 @@ use super::LoneState;
 use super::folder::{self, Stored};
 use super::local::Local;
 use super::roster::Standing;
+use crate::executor::Executor;
 use crate::options::{AgentOptions, Storage};
 use crate::session_info::{Autonomy, SessionInfo};
 
@@ -140,6 +141,7 @@ impl Local {
     async fn write(
         &self,
         storage: &Storage,
+        executor: Arc<impl Executor>,
         options: &AgentOptions,
         has_secrets: bool,
     ) -> io::Result<()> {
@@ -175,6 +177,7 @@ impl Local {
                 set: storable(assignments.into_items(), &standings, has_secrets),
                 runs: runs.collect(),
                 left_down: left_down.collect(),
+                tunnel_keys: executor.tunnel_keys(),
             };
             folder::write(path, &stored, &credentials, &entropy)
         };
@@ -209,7 +212,7 @@ fn storable(
             AssignmentItem::Route(record) if !has_secrets => {
                 Arc::make_mut(record).forget_passwords()
             }
-            AssignmentItem::Volume(_) => return None,
+            AssignmentItem::Volume(_) | AssignmentItem::Tunnel(_) => return None,
             _ => {}
         }
         Some(item)
@@ -246,6 +249,7 @@ fn autonomy(info: &SessionInfo) -> Option<Autonomy> {
 /// Keeps the folder up to date until the agent stops, and then writes the last changes.
 pub(crate) async fn run(
     local: Arc<Local>,
+    executor: Arc<impl Executor>,
     options: AgentOptions,
     mut session: watch::Receiver<SessionInfo>,
     shutdown: CancellationToken,
@@ -283,7 +287,12 @@ pub(crate) async fn run(
             Some(autonomy) if !autonomy.boots => in_folder(storage, folder::remove).await,
             Some(autonomy) if has_assignments => {
                 local
-                    .write(storage, &options, autonomy.stores_secrets)
+                    .write(
+                        storage,
+                        Arc::clone(&executor),
+                        &options,
+                        autonomy.stores_secrets,
+                    )
                     .await
             }
             // A node that has refused its stored assignments must not make them look recent.

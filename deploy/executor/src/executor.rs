@@ -13,6 +13,7 @@ use shoal_engine::container::{self, OutputKind};
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
+use shoal_proto::network::encryption::PrivateKeys;
 use shoal_proto::object::ailment::Ailments;
 use shoal_proto::object::{NodeDescription, Task};
 use shoal_proto::spec::{Platform, ResourceAmount};
@@ -157,6 +158,15 @@ impl Executor for EngineExecutor {
 
     async fn apply_networks(&self, view: Arc<NetworkView>) -> Result<(), Failure> {
         self.shared.networks.set_view(view).await
+    }
+
+    fn tunnel_keys(&self) -> PrivateKeys {
+        self.shared.engine.networks().controller().tunnel_keys()
+    }
+
+    async fn restore_tunnel_keys(&self, keys: PrivateKeys) -> Result<(), Failure> {
+        let controller = self.shared.engine.networks().controller().clone();
+        controller.restore_tunnel_keys(keys).await
     }
 
     fn volumes(&self) -> Option<Arc<dyn VolumeDisk>> {

@@ -191,6 +191,7 @@ pub async fn remove_tasks(engine: &Engine, servers: &Servers) {
         data_path_port: DATA_PATH_PORT,
         networks: BTreeMap::new(),
         published: Default::default(),
+        tunnel: None,
     };
     if let Err(failure) = engine.networks().apply_cluster(nothing).await {
         tracing::warn!(

@@ -115,13 +115,14 @@ impl Networks {
             data_path_port: self.data_path_port,
             networks: view.networks.clone(),
             published: self.host.without_cluster_ports(&view.published),
+            tunnel: view.tunnel.clone(),
         };
         let held = Held::of(view);
         // Disconnect containers before the networks change, because the cluster may remove a
         // network from this node together with the last address that the node uses on it.
         let has_lost = self.engine.leave_lost_places(&held.addresses()).await;
         let applied = self.engine.networks().apply_cluster(state).await;
-        if let Some(tunnel) = view.networks.values().find_map(|entry| entry.record.tunnel) {
+        if let Some(tunnel) = view.tunnel_spec() {
             self.host.need_key(tunnel.key_generation);
         }
         // Publish the addresses even if a network could not be created. The containers that need

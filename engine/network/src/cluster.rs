@@ -236,7 +236,9 @@ impl Core {
         let published = old
             .as_ref()
             .is_none_or(|old| old.published != new.published);
-        if !changed.is_empty() || published {
+        let has_new_neighbours =
+            old.as_ref().and_then(|old| old.tunnel.as_ref()) != new.tunnel.as_ref();
+        if !changed.is_empty() || published || has_new_neighbours {
             self.overlays.is_unsaved.store(true, Ordering::Release);
         }
 
@@ -253,6 +255,7 @@ impl Core {
         let has_new_peers =
             |id: &NetworkId| encryption(old.as_deref(), *id) != encryption(Some(&new), *id);
         if has_moved
+            || has_new_neighbours
             || changed
                 .iter()
                 .any(|id| has_new_record(id) || has_new_peers(id))
@@ -527,12 +530,22 @@ impl Core {
 
         let cluster = self.state.lock().cluster.clone();
         let mtu = self.overlays.underlay_mtu();
-        let tunnel = cluster.and_then(|cluster| desired_tunnel(&cluster, mtu));
+        let tunnel = cluster.as_ref().and_then(|all| desired_tunnel(all, mtu));
         let synced = self
             .tunnel
-            .sync(&self.host, &self.companion, tunnel.as_ref(), reads_kernel);
+            .sync(&self.host, &self.companion, tunnel.as_ref(), reads_kernel)
+            .map_err(Failure::from);
         is_current.store(synced.is_ok(), Ordering::Release);
-        synced
+        let error = synced.as_ref().err().map(|one| one.message.clone());
+        *self.tunnel.error.lock() = error.unwrap_or_default();
+
+        // Plain networks go on beside a tunnel that only probes need. The managers report its error.
+        let mut networks = cluster.iter().flat_map(|all| all.networks.values());
+        let is_spare = tunnel.is_some() && networks.all(|one| one.record.tunnel.is_none());
+        match synced {
+            Err(_) if is_spare => Ok(0),
+            other => Ok(other?),
+        }
     }
 
     /// Returns the encrypted networks on which the managers have not announced this node yet.

@@ -18,6 +18,7 @@ use shoal_proto::assignment::{EndpointOwner, NetworkRecord};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
 use shoal_proto::network::bandwidth::Bandwidth;
+use shoal_proto::network::encryption::PrivateKeys;
 use shoal_proto::spec::{PortScope, Protocol};
 use tokio::task::AbortHandle;
 
@@ -480,6 +481,21 @@ impl NetworkController {
     /// Returns this node's public key for encrypted networks. A new `generation` gets a new key.
     pub async fn tunnel_key(&self, generation: u64) -> Result<[u8; 32], Failure> {
         self.run(move |core| core.tunnel.key(generation)).await
+    }
+
+    /// Returns this node's private keys, for a place that outlasts a reboot. Blocks while the tunnel changes.
+    pub fn tunnel_keys(&self) -> PrivateKeys {
+        self.core.tunnel.export_keys()
+    }
+
+    /// Takes back the result of [`Self::tunnel_keys`], unless the node has keys.
+    pub async fn restore_tunnel_keys(&self, keys: PrivateKeys) -> Result<(), Failure> {
+        self.run(move |core| core.tunnel.import_keys(&keys)).await
+    }
+
+    /// Returns the reason why the tunnel is not as wanted; empty if it is.
+    pub fn tunnel_error(&self) -> String {
+        self.core.tunnel.error.lock().clone()
     }
 
     /// Returns the MTU in bytes of the link that carries overlay traffic from the address `local`.

@@ -16,6 +16,7 @@ pub use shoal_proto::assignment::cluster_network::ClusterNetwork;
 use shoal_proto::assignment::cluster_network::Published;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::network::bandwidth::Bandwidth;
+use shoal_proto::network::encryption::TunnelRecord;
 use shoal_proto::spec::Protocol;
 
 use shoal_host::options::LocalNetworkOptions;
@@ -282,6 +283,9 @@ pub struct ClusterNetworkState {
     pub networks: BTreeMap<NetworkId, ClusterNetwork>,
     /// Ports that services publish through the routing mesh.
     pub published: Published,
+    /// `None` if only encrypted networks need the tunnel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<Arc<TunnelRecord>>,
 }
 
 /// Result of comparing the kernel's state with the wanted state.

@@ -90,6 +90,7 @@ pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         node_id: NodeId::from_bits(HERE),
         data_path_addr: underlay(HERE),
         data_path_port: 4789,
+        tunnel: None,
         networks: [(
             network(),
             ClusterNetwork {

@@ -43,7 +43,7 @@ struct State {
     published: (Published, Published),
     /// Ports of the cluster that services publish.
     withheld: BTreeSet<(Protocol, u16)>,
-    /// Generation of the key that the encrypted networks need; `None` if the daemon has had no such network.
+    /// Generation of the key that the tunnel needs; `None` if the daemon has needed no tunnel.
     key_generation: Option<u64>,
 }
 
@@ -204,6 +204,20 @@ impl HostWatch {
             }
             logged = error;
             self.note_problems(&probes, is_encrypted);
+            if is_encrypted {
+                self.note_tunnel(&probes);
+            }
+        }
+    }
+
+    fn note_tunnel(&self, probes: &PathProbes) {
+        let error = self.networks.tunnel_error();
+        let passed = probes.passed_trial();
+        let report = &mut self.state.lock().report;
+        if report.tunnel_error != error || report.passed_trial != passed {
+            report.tunnel_error = error;
+            report.passed_trial = passed;
+            self.changed.notify_one();
         }
     }
 

@@ -3,7 +3,8 @@
 //! ## Design notes
 //! - Probes and answers are VXLAN packets to the data path port, so every firewall and router treats them like
 //!   overlay traffic. They have a VNI of their own and never touch a container, whose firewall could drop them.
-//! - Encrypted networks have probes of their own, which pass the tunnel.
+//! - Encrypted networks have probes of their own, which pass the tunnel. Each needs a handshake, so a node probes its
+//!   neighbours, but no other node with which it shares only the routing mesh.
 //! - The daemon answers. The managers tell which nodes can do so; silence of the others means nothing.
 //! - Answers are small and go only to the known addresses of peers, so forged probes cannot direct traffic
 //!   at other machines.
@@ -13,6 +14,7 @@
 mod findings;
 mod packet;
 mod sockets;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,16 +22,19 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::network::encryption::PassedTrial;
 use shoal_proto::object::host_network::{PathFault, overlay_overhead};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::NetworkController;
+use crate::overlay::encrypted::neighbour_probe_bytes;
 use crate::overlay::plan::{network_mtu, node_address};
 use crate::state::core::Core;
 use crate::types::ClusterNetworkState;
 use findings::Findings;
 use packet::Message;
 use sockets::{Receiver, Sender};
+use trial::Trial;
 
 /// Largest number of packets that a round reads, so that a flood cannot keep the daemon busy.
 const READ_LIMIT: usize = 8192;
@@ -42,6 +47,8 @@ struct Peer {
     host: IpAddr,
     /// Size in bytes of the largest packet that the shared networks send over the underlay.
     needed: u32,
+    /// Whether this node probes the peer. It answers all peers.
+    is_probed: bool,
 }
 
 type Peers = BTreeMap<NodeId, Peer>;
@@ -64,6 +71,8 @@ struct Round {
     /// Bytes that the path adds to a probe.
     overhead: u32,
     peers: Peers,
+    /// The report that ends a trial for this node; `None` outside a trial, and while the tunnel has an error.
+    trial: Option<PassedTrial>,
     sender: Sender,
     /// Random number that answers have to repeat.
     nonce: u64,
@@ -77,6 +86,7 @@ pub struct PathProbes {
     /// `None` while the node has no peers.
     receiver: Option<(Path, Receiver)>,
     findings: Findings,
+    trial: Trial,
     /// The blocked nodes that the engine was last told to avoid; `None` before the first round.
     avoided: Option<BTreeSet<NodeId>>,
 }
@@ -88,6 +98,7 @@ impl PathProbes {
             is_encrypted,
             receiver: None,
             findings: Findings::default(),
+            trial: Trial::default(),
             avoided: None,
         }
     }
@@ -95,6 +106,11 @@ impl PathProbes {
     /// Returns the faults that have lasted for several rounds.
     pub fn faults(&self) -> BTreeMap<NodeId, PathFault> {
         self.findings.faults()
+    }
+
+    /// Returns `None` unless all neighbours have answered their last probe of a trial.
+    pub fn passed_trial(&self) -> Option<PassedTrial> {
+        self.trial.passed()
     }
 
     /// Answers the probes of other nodes for the time `length`. With `asks`, also probes some of them.
@@ -127,6 +143,7 @@ impl PathProbes {
         let Some(round) = self.networks.run(prepare).await? else {
             self.receiver = None;
             self.findings = Findings::default();
+            self.trial = Trial::default();
             return Ok(());
         };
         let path = round.path;
@@ -139,15 +156,20 @@ impl PathProbes {
             }
         };
 
+        self.trial.aim_at(round.trial.clone());
         let before = self.faults();
+        let mut probed = round.peers.clone();
+        probed.retain(|_, peer| peer.is_probed);
         let due = match asks {
-            true => self.findings.next_round(round.node, &round.peers),
+            true => self.findings.next_round(round.node, &probed),
             false => BTreeMap::new(),
         };
         let carried = round.exchange(&receiver, due, length).await;
         self.receiver = Some((path, receiver));
         for (peer, size) in carried.into_iter().flatten() {
-            self.findings.note(peer, size, round.peers[&peer].needed);
+            let needed = round.peers[&peer].needed;
+            self.findings.note(peer, size, needed);
+            self.trial.note(peer, size >= needed);
         }
 
         round.log_changes(&before, &self.faults());
@@ -156,7 +178,7 @@ impl PathProbes {
 }
 
 impl Round {
-    /// Returns `None` if the node has no peers.
+    /// Returns `None` if the node has neither peers nor a trial.
     fn prepare(core: &Core, is_encrypted: bool) -> crate::error::Result<Option<Self>> {
         let Some(cluster) = core.state.lock().cluster.clone() else {
             return Ok(None);
@@ -166,12 +188,19 @@ impl Round {
         let transit = is_encrypted
             .then(|| core.tunnel.with_transit(|transit| transit.id))
             .flatten();
-        if peers.is_empty() || is_encrypted && transit.is_none() {
+        let record = cluster.tunnel.as_ref().filter(|_| is_encrypted);
+        let on_trial = record.filter(|one| one.is_trial && core.tunnel.error.lock().is_empty());
+        let trial = on_trial.map(|record| PassedTrial {
+            port: record.spec.port,
+            neighbours: record.neighbours.keys().copied().collect(),
+        });
+        if peers.is_empty() && trial.is_none() || is_encrypted && transit.is_none() {
             return Ok(None);
         }
 
         let mut networks = cluster.networks.values();
         let tunnel = networks.find_map(|network| network.record.tunnel.filter(|_| is_encrypted));
+        let tunnel = tunnel.or(record.map(|record| record.spec));
         let path = Path {
             local: match is_encrypted {
                 true => Ipv4Addr::UNSPECIFIED.into(),
@@ -186,6 +215,7 @@ impl Round {
             outer_port: tunnel.map_or(path.port, |tunnel| tunnel.port),
             overhead: overlay_overhead(cluster.data_path_addr, is_encrypted),
             peers,
+            trial,
             sender: Sender::open(core, path)?,
             nonce: core.options.entropy.next_u64(),
         }))
@@ -246,10 +276,13 @@ impl Round {
     }
 }
 
-/// Returns the nodes that answer the probes of this node. They know it only by its endpoints on their networks.
+/// Returns the nodes that answer the probes of this node. They know it as a neighbour, or by its endpoints.
 fn peers(cluster: &ClusterNetworkState, underlay_mtu: u32, is_encrypted: bool) -> Peers {
     let local = cluster.data_path_addr;
-    let mut peers = Peers::new();
+    let mut peers = match is_encrypted {
+        true => neighbours(cluster, underlay_mtu),
+        false => Peers::new(),
+    };
     for network in cluster.networks.values() {
         let answering = || network.endpoints.values().filter(|one| one.answers_probes);
         if network.record.tunnel.is_some() != is_encrypted
@@ -264,12 +297,31 @@ fn peers(cluster: &ClusterNetworkState, underlay_mtu: u32, is_encrypted: bool) -
             if let Some((addr, host)) =
                 node_address(cluster.node_id, network, endpoint).zip(endpoint.node_addr)
             {
-                let peer = peers
-                    .entry(endpoint.node)
-                    .or_insert(Peer { addr, host, needed });
+                let peer = peers.entry(endpoint.node).or_insert(Peer {
+                    addr,
+                    host,
+                    needed,
+                    is_probed: false,
+                });
                 peer.needed = peer.needed.max(needed);
+                peer.is_probed |= !is_encrypted || !network.record.ingress;
             }
         }
     }
     peers
+}
+
+fn neighbours(cluster: &ClusterNetworkState, underlay_mtu: u32) -> Peers {
+    let needed = neighbour_probe_bytes(cluster, underlay_mtu);
+    let all = cluster.tunnel.iter().flat_map(|record| &record.neighbours);
+    let peers = all.filter(|(_, one)| one.answers_probes).map(|(id, one)| {
+        let peer = Peer {
+            addr: one.end.address.into(),
+            host: one.addr,
+            needed,
+            is_probed: true,
+        };
+        (*id, peer)
+    });
+    peers.collect()
 }

@@ -9,13 +9,15 @@
 //!   on a TUN device. Both follow the same [`shoal_wireguard::plan`].
 //! - A new key or peer begins its handshakes at once. Of two nodes, the one that learns of a new key
 //!   last then succeeds, and no connection waits for WireGuard's timers.
+//! - All nodes are on the routing mesh. So a peer that shares no other network waits for the first packet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use parking_lot::Mutex;
 use shoal_engine_sys::netns;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::network::encryption::PrivateKeys;
 pub(crate) use shoal_wireguard::PublicKey;
 pub(crate) use shoal_wireguard::plan::Peer;
 
@@ -50,6 +52,8 @@ pub(crate) struct Desired {
     /// Key that the managers announce for this node.
     pub key: PublicKey,
     pub peers: BTreeMap<PublicKey, Peer>,
+    /// The peers with which only a packet begins a handshake.
+    pub quiet: BTreeSet<PublicKey>,
 }
 
 /// The keys of this node, and its device.
@@ -57,6 +61,8 @@ pub(crate) struct Desired {
 pub(crate) struct Tunnel {
     disk: Disk,
     state: Mutex<TunnelState>,
+    /// The reason why the last change of the device has failed; empty if it has not.
+    pub error: Mutex<String>,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +79,7 @@ impl Tunnel {
         Self {
             disk,
             state: Mutex::default(),
+            error: Mutex::default(),
         }
     }
 
@@ -80,6 +87,14 @@ impl Tunnel {
     /// its key only in [`Self::sync`].
     pub(crate) fn key(&self, generation: u64) -> Result<PublicKey> {
         self.state.lock().keys.of(&self.disk, generation)
+    }
+
+    pub(crate) fn export_keys(&self) -> PrivateKeys {
+        self.state.lock().keys.export(&self.disk)
+    }
+
+    pub(crate) fn import_keys(&self, keys: &PrivateKeys) -> Result<()> {
+        self.state.lock().keys.import(&self.disk, keys)
     }
 
     /// Deletes all private keys, for a node that has left its cluster.
@@ -144,8 +159,8 @@ impl Tunnel {
 
 fn port_in_use(port: u16) -> NetworkError {
     let message = format!(
-        "cannot encrypt networks: another program uses UDP port {port}; stop that program, or move it \
-         to another port"
+        "cannot encrypt networks: another program uses UDP port {port}; stop that program, or choose \
+         another port with `shoal swarm update --encryption-port`"
     );
     Failure::new(ErrorKind::Conflict, message).into()
 }

@@ -14,7 +14,7 @@ use crate::checksum::{IPV4_BYTES, get};
 use crate::header::Header;
 use crate::key::PublicKey;
 use crate::peer::{Identity, PeerState};
-use crate::plan::{Change, Settings};
+use crate::plan::{Change, Peer, Settings};
 use crate::segment;
 
 /// Handshakes that one call of [`Device::greet`] begins. They take about two milliseconds.
@@ -107,11 +107,10 @@ impl Device {
                 }
                 Change::Keepalive(keepalive) => self.keepalive = keepalive,
                 Change::Put(key, settings) => {
-                    let peer = self.peers.entry(key);
-                    peer.or_insert_with(|| PeerState::new(key, settings))
-                        .change(settings);
+                    self.put(key, settings);
                     self.ungreeted.insert(key);
                 }
+                Change::PutQuietly(key, settings) => self.put(key, settings),
             }
         }
 
@@ -119,6 +118,12 @@ impl Device {
         self.by_address = peers
             .map(|(key, peer)| (peer.settings.address, *key))
             .collect();
+    }
+
+    fn put(&mut self, key: PublicKey, settings: Peer) {
+        let peer = self.peers.entry(key);
+        peer.or_insert_with(|| PeerState::new(key, settings))
+            .change(settings);
     }
 
     /// Begins a few of the handshakes that changes have made necessary. Returns whether more are left.

@@ -38,6 +38,8 @@ pub enum Change {
     Keepalive(bool),
     /// Adds or changes a peer, and begins a handshake unless the peer has a session.
     Put(PublicKey, Peer),
+    /// Adds or changes a peer, and leaves the handshake to the first packet.
+    PutQuietly(PublicKey, Peer),
 }
 
 /// Returns the changes that lead from `observed` to `desired`. `private` belongs to the desired key.

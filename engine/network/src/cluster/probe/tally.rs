@@ -164,6 +164,7 @@ mod tests {
             data_path_port: 4789,
             networks: BTreeMap::from([(NETWORK, network)]),
             published: Default::default(),
+            tunnel: None,
         }
     }
 

@@ -97,6 +97,7 @@ mod tests {
             addr: [192, 0, 2, 1].into(),
             host: [192, 0, 2, 1].into(),
             needed: 1500,
+            is_probed: true,
         };
         let peers = (1..=count)
             .map(|id| (NodeId::from_bits(id * 2), peer))

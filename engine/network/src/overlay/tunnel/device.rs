@@ -1,7 +1,7 @@
 //! Observes the WireGuard device and carries out its plan, in the kernel or in the companion.
 
 use parking_lot::Mutex;
-use shoal_wireguard::plan::{Settings, plan};
+use shoal_wireguard::plan::{Change, Settings, plan};
 use shoal_wireguard::{PrivateKey, PublicKey};
 
 use super::kernel::Kernel;
@@ -73,7 +73,14 @@ impl Device {
             applied => self.observe(host, companion, applied.as_ref(), &mut count)?,
         };
 
-        let changes = plan(&observed, &wanted, private);
+        let mut changes = plan(&observed, &wanted, private);
+        for change in &mut changes {
+            if let Change::Put(key, peer) = *change
+                && desired.quiet.contains(&key)
+            {
+                *change = Change::PutQuietly(key, peer);
+            }
+        }
         count += changes.len();
         match &mut self.kernel {
             _ if count == 0 => {}

@@ -74,6 +74,10 @@ impl Kernel {
                     requests.push(wireguard.put_peer(key, peer.endpoint, peer.address));
                     greeted.insert(key);
                 }
+                Change::PutQuietly(key, peer) => {
+                    requests.push(wireguard.put_peer(key, peer.endpoint, peer.address));
+                    greeted.remove(key);
+                }
             }
         }
 
@@ -144,6 +148,7 @@ mod tests {
             keepalive: false,
             key: [1; 32],
             peers: [(PEER, peer)].into(),
+            quiet: BTreeSet::new(),
         };
 
         let mut in_kernel = wireguard::Peer {

@@ -1,7 +1,10 @@
 //! The private keys of this node. They are stored in the exec root, so they outlast a daemon, but not a
-//! restart of the machine.
+//! restart of the machine. For that, the agent seals a copy together with its assignments.
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::codec;
+use shoal_proto::error::Failure;
+use shoal_proto::network::encryption::PrivateKeys;
 use shoal_wireguard::{PrivateKey, PublicKey};
 
 use crate::error::{NetworkError, Result};
@@ -81,6 +84,24 @@ impl Keys {
         Ok((key.public, key.private))
     }
 
+    pub(super) fn export(&mut self, disk: &Disk) -> PrivateKeys {
+        match self.stored(disk) {
+            [] => PrivateKeys::default(),
+            keys => PrivateKeys(codec::encode(&keys)),
+        }
+    }
+
+    /// Takes over exported keys, unless there are keys already, which are at least as new.
+    pub(super) fn import(&mut self, disk: &Disk, exported: &PrivateKeys) -> Result<()> {
+        if exported.0.is_empty() || !self.stored(disk).is_empty() {
+            return Ok(());
+        }
+
+        let keys = codec::decode::<Vec<Key>>(&exported.0);
+        let keys = keys.map_err(|error| Failure::invalid(error.to_string()))?;
+        self.store(disk, keys)
+    }
+
     pub(super) fn forget(&mut self, disk: &Disk) -> Result<()> {
         match self.stored(disk) {
             [] => Ok(()),
@@ -119,6 +140,23 @@ mod tests {
 
         let file = std::fs::metadata(root.path().join("run/network/tunnel.keys")).unwrap();
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn exported_keys_outlast_a_reboot_and_replace_no_newer_ones() {
+        let (_root, before) = disk();
+        let (_root, after) = disk();
+        let mut keys = Keys::default();
+        let announced = keys.of(&before, 1).unwrap();
+        let exported = keys.export(&before);
+
+        let mut booted = Keys::default();
+        booted.import(&after, &exported).unwrap();
+        assert_eq!(booted.select(&after, &announced).unwrap().0, announced);
+
+        let newer = booted.of(&after, 2).unwrap();
+        booted.import(&after, &exported).unwrap();
+        assert_eq!(booted.of(&after, 2).unwrap(), newer);
     }
 
     #[test]

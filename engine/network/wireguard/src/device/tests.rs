@@ -97,6 +97,20 @@ fn the_first_packet_waits_for_the_handshake() {
 }
 
 #[test]
+fn quiet_peers_exchange_nothing_before_the_first_packet() {
+    let mut network = Network::new(2);
+    network.settle();
+    for (at, other) in [(0, 1), (1, 0)] {
+        let key = network.0[other].key.public();
+        let changes = vec![Change::Remove(key), Change::PutQuietly(key, peer(other))];
+        network.0[at].device.change(changes);
+    }
+
+    assert_eq!(network.settle(), 0);
+    assert!(network.reaches(0, 1) && network.reaches(1, 0));
+}
+
+#[test]
 fn a_datagram_hides_its_packet_and_is_accepted_once() {
     let mut network = Network::new(2);
     network.settle();
