@@ -30,6 +30,8 @@ pub struct Facts {
     pub staged: Option<String>,
     /// Whether the default data root has the files of a cluster's member.
     pub has_membership: bool,
+    /// Whether a program holds the default UDP port of encrypted networks, as dockerd does in a swarm.
+    pub is_tunnel_port_taken: bool,
     /// `None` unless an upgrade has touched the machine and is not finished.
     pub marker: Option<Marker>,
     /// The folders with the system's programs and libraries.
@@ -74,6 +76,7 @@ impl Facts {
                 "package" => facts.is_package = true,
                 "staged" => facts.staged = Some(text),
                 "membership" => facts.has_membership = true,
+                "tunnel-port" => facts.is_tunnel_port_taken = true,
                 "marker" => facts.marker = value.parse().ok(),
                 "system-folder" => facts.system_folders.push(text),
                 _ => {}

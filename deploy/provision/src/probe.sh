@@ -23,6 +23,8 @@ if [ -n "$program" ]; then
 fi
 digest staged "$folder/new"
 [ ! -e /var/lib/shoal/cluster/node.json ] || echo "membership=yes"
+# UDP port 7946, in hexadecimal.
+! cat /proc/net/udp /proc/net/udp6 2>/dev/null | grep -q '^ *[0-9]*: [0-9A-F]*:1F0A ' || echo "tunnel-port=taken"
 
 for marker in armed confirmed returning returned; do
 	[ ! -e "$folder/$marker" ] || echo "marker=$marker"

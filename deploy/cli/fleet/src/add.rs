@@ -5,6 +5,7 @@
 
 mod join;
 mod prepare;
+mod tunnel_port;
 
 use std::path::Path;
 
@@ -103,7 +104,11 @@ impl<'a> Addition<'a> {
         if actions[0] == Action::Found {
             let founded = match self.restore {
                 Some(restore) => joiner.restore(&machines[0], restore).await,
-                None => joiner.found(&machines[0]).await,
+                None => {
+                    joiner
+                        .found(&machines[0], tunnel_port::choose(&machines))
+                        .await
+                }
             };
             machines[0].row.settle(founded)?;
         }
@@ -112,6 +117,7 @@ impl<'a> Addition<'a> {
             contexts::select(folder, Some(name))?;
         }
 
+        tunnel_port::explain(&cluster, &machines).await?;
         let joins = machines
             .iter()
             .zip(actions)

@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+mod encryption;
 pub(crate) mod import;
 pub(crate) mod reconnect;
 mod settings;
@@ -306,7 +307,8 @@ impl UpdateArgs {
             print_unlock(&context.unlock_key().await?)?;
         }
 
-        Ok(())
+        let given = &self.spec.settings.given;
+        encryption::await_switch(context, given, &swarm.info.spec.labels).await
     }
 }
 

@@ -19,16 +19,22 @@ pub(super) fn of_service<'a>(
 }
 
 pub(super) fn plan(survey: &Survey, spec: &ServiceSpec, group: &mut Group) {
+    // The routing mesh is encrypted only if all networks are.
+    let mut own = survey.shoal.networks.iter().map(|one| &one.settings);
+    let mesh = own.find(|one| one.ingress && is_encrypted(one));
+    let mut ports = spec.endpoint_spec.iter().flat_map(|one| &one.ports);
+    if let Some(mesh) = mesh
+        && ports.any(|port| port.publish_mode != "host")
+    {
+        check_tunnel_port(survey, &mesh.name, group);
+    }
+
     for network in of_service(survey, spec) {
         let name = &network.settings.name;
         note_containers(survey, name, group);
-
-        let mut options = network.settings.options.iter().flatten();
-        if survey.is_encryption_port_taken && options.any(|(key, _)| key == "encrypted") {
-            group.refuse(format!(
-                "the network {name} is encrypted, and Docker occupies UDP port 7946: choose \
-                 another with `shoal swarm update --encryption-port`"
-            ));
+        let is_covered = mesh.is_some() && network.settings.driver == "overlay";
+        if is_covered || is_encrypted(&network.settings) {
+            check_tunnel_port(survey, name, group);
         }
 
         let mut present = survey.shoal.networks.iter().map(|one| &one.settings);
@@ -47,12 +53,22 @@ pub(super) fn plan(survey: &Survey, spec: &ServiceSpec, group: &mut Group) {
     }
 }
 
+fn check_tunnel_port(survey: &Survey, network: &str, group: &mut Group) {
+    if survey.is_encryption_port_taken {
+        group.refuse(format!(
+            "the network {network} is encrypted, and Docker occupies UDP port 7946: choose \
+             another with `shoal swarm update --encryption-port 7947`"
+        ));
+    }
+}
+
+fn is_encrypted(network: &NetworkCreate) -> bool {
+    let options = network.options.as_ref();
+    options.is_some_and(|options| options.contains_key("encrypted"))
+}
+
 /// Compares the settings that protect the traffic, and leaves the addresses to the user.
 fn is_equivalent(shoal: &NetworkCreate, docker: &NetworkCreate) -> bool {
-    let is_encrypted = |network: &NetworkCreate| {
-        let options = network.options.as_ref();
-        options.is_some_and(|options| options.contains_key("encrypted"))
-    };
     shoal.scope == "swarm"
         && shoal.internal == docker.internal
         && (is_encrypted(shoal) || !is_encrypted(docker))

@@ -317,6 +317,20 @@ fn a_network_keeps_only_the_settings_that_the_user_chose() {
 }
 
 #[test]
+fn a_cluster_that_encrypts_all_networks_needs_a_port_beside_docker() {
+    let mut survey = machines();
+    survey.docker.networks = vec![overlay("id1", "front")];
+    survey.docker.networks[0].settings.options = None;
+    survey.deploy(on_network("shop_web", "id1"), &[0]);
+    survey.is_encryption_port_taken = true;
+    assert_eq!(survey.group().networks.len(), 1);
+
+    survey.shoal.networks = vec![overlay("id2", "ingress")];
+    survey.shoal.networks[0].settings.ingress = true;
+    survey.assert_blocked("--encryption-port 7947");
+}
+
+#[test]
 fn a_spec_gets_shoals_names_and_keeps_unknown_members() {
     let mut survey = machines();
     survey.docker.networks = vec![overlay("id1", "front")];

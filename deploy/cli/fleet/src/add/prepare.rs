@@ -64,6 +64,11 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Returns whether another program holds the default port of encrypted networks. A member may hold it itself.
+    pub(super) fn lacks_tunnel_port(&self) -> bool {
+        self.facts.is_tunnel_port_taken && !self.facts.has_membership
+    }
+
     /// Returns whether the release has to be installed.
     fn needs(&self, release: &Release) -> anyhow::Result<bool> {
         // Only an upgrade may replace the program of a member.
