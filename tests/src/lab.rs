@@ -61,6 +61,16 @@ impl Lab {
         Ok(lab)
     }
 
+    /// Switches the encryption of all networks off, for a test of plain ones.
+    ///
+    /// # Errors
+    /// Fails if the cluster refuses the setting.
+    pub fn in_clear(self) -> anyhow::Result<Self> {
+        self.own_cli("m1", "swarm update --encrypt-networks=false")?
+            .ok()?;
+        Ok(self)
+    }
+
     /// Runs `shoal lab VERB --name NAME …`. The first argument is the verb.
     pub fn shoal(&self, args: &[&str]) -> anyhow::Result<CommandOutput> {
         let (verb, rest) = args.split_first().context("no verb")?;

@@ -17,7 +17,7 @@ use crate::mesh::shell;
 /// Whether a stopped node is down when the leader goes depends on the timing, too.
 const DOCTOR: &str = "doctor --format json --ignore kernel-option,kernel-not-checked,\
                       kernel-setting,open-files,disk-full,disk-filling,node-down,\
-                      boot-secrets,boot-volume,boot-network,service-reservation";
+                      boot-secrets,boot-volume,service-reservation";
 
 fn findings(output: &str) -> anyhow::Result<Vec<Value>> {
     let mut report: Value = serde_json::from_str(output)?;
@@ -123,7 +123,7 @@ fn blocked_ports_and_a_narrow_path_are_measured_and_cured() -> anyhow::Result<()
         "--daemon-argument=--backup-every=5s",
         "--daemon-argument=--backup-with-unlock-key",
     ];
-    let lab = Lab::up_with("doctor-paths", 3, 0, &schedule)?;
+    let lab = Lab::up_with("doctor-paths", 3, 0, &schedule)?.in_clear()?;
     lab.ok("m1", "swarm update --autolock")?;
     lab.load_image(&["m1"])?;
 

@@ -135,7 +135,7 @@ fn await_mtu(lab: &Lab, mtu: &str) -> anyhow::Result<()> {
 
 #[test]
 fn connections_stay_secret_through_restarts_rotations_and_switches() -> anyhow::Result<()> {
-    let lab = Lab::up("secret", 1, 1)?;
+    let lab = Lab::up("secret", 1, 1)?.in_clear()?;
     let boxes = start_boxes(&lab, ["m1", "w1"])?;
     let on_worker = "-p 8080:80 --constraint node.hostname==w1 --hostname hidden-page";
     lab.service("m1", "web", on_worker, &["sh", "-c", PAGE])?;
@@ -184,6 +184,37 @@ fn connections_stay_secret_through_restarts_rotations_and_switches() -> anyhow::
     lab.down()
 }
 
+#[test]
+fn a_new_cluster_encrypts_and_a_closed_port_refuses_the_switch() -> anyhow::Result<()> {
+    let lab = Lab::up("trial", 1, 1)?;
+    let is_encrypted = |lab: &Lab| {
+        let described = lab.ok("m1", "network inspect ingress");
+        described.map(|text| text.contains("\"encrypted\""))
+    };
+    ensure!(is_encrypted(&lab)?);
+
+    // No network spans both nodes.
+    shell(&lab, "w1", "iptables -A INPUT -p udp --dport 7946 -j DROP")?;
+    await_problems(
+        &lab,
+        &["w1 is blocked: allow UDP port 7946", "m1 is blocked"],
+    )?;
+
+    let lab = lab.in_clear()?;
+    await_problems(&lab, &[])?;
+    let refusal = lab.own_cli("m1", "swarm update --encrypt-networks")?.err;
+    ensure!(refusal.contains("allow UDP port 7946"), "{refusal}");
+    ensure!(!is_encrypted(&lab)?);
+
+    shell(&lab, "w1", "iptables -F INPUT")?;
+    until(30, "the open port allows the switch", || {
+        lab.own_cli("m1", "swarm update --encrypt-networks")?.ok()?;
+        Ok(())
+    })?;
+    ensure!(is_encrypted(&lab)?);
+    lab.down()
+}
+
 /// Returns a VXLAN packet with a UDP broadcast of eight bytes of text.
 fn vxlan_packet(lab: &Lab, network: &str, text: &str) -> anyhow::Result<Vec<u8>> {
     let options = &lab.get("m1", &format!("/networks/{network}"))?["Options"];
@@ -218,7 +249,7 @@ fn arrivals(socket: &UdpSocket) -> BTreeSet<String> {
 
 #[test]
 fn only_members_get_packets_in_and_a_blocked_tunnel_is_reported() -> anyhow::Result<()> {
-    let lab = Lab::up("members", 1, 2)?;
+    let lab = Lab::up("members", 1, 2)?.in_clear()?;
     let boxes = start_boxes(&lab, ["m1", "w1", "w2"])?;
     let inbox = boxes[0].enter(|| UdpSocket::bind(("0.0.0.0", PORT)))??;
     inbox.set_read_timeout(Some(Duration::from_millis(300)))?;

@@ -243,7 +243,7 @@ fn arrivals(from: &Namespace, targets: &[UdpSocket]) -> anyhow::Result<usize> {
 #[test]
 fn the_former_owner_of_an_address_reaches_nobody_and_is_stopped_on_its_return() -> anyhow::Result<()>
 {
-    let lab = Lab::up("reclaim", 1, 1)?;
+    let lab = Lab::up("reclaim", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
     lab.ok("m1", "network create -d overlay --subnet 10.9.0.0/29 plain")?;
     lab.ok(

@@ -84,7 +84,7 @@ fn nodes_behind_nat_find_their_addresses_and_work_together() -> anyhow::Result<(
 
 #[test]
 fn faulty_paths_are_shown_and_new_networks_fit_the_hosts() -> anyhow::Result<()> {
-    let lab = Lab::up("paths", 1, 3)?;
+    let lab = Lab::up("paths", 1, 3)?.in_clear()?;
     lab.load_image(&["m1"])?;
     let from_manager = format!(
         "INPUT -s {} -p udp --dport 4789 -j DROP",

@@ -37,7 +37,7 @@ fn the_subnet_avoids_the_networks_of_the_first_host() -> anyhow::Result<()> {
 
 #[test]
 fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
-    let lab = Lab::up("mesh-site", 1, 1)?;
+    let lab = Lab::up("mesh-site", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
     lab.service("m1", "web", "--mode global -p 8080:80", &["sh", "-c", PAGE])?;
     converged(&lab, "m1", "web", "2/2")?;
@@ -209,7 +209,7 @@ fn a_teardown_removes_the_ports_and_secrets_of_services() -> anyhow::Result<()> 
 
 #[test]
 fn options_and_filters_of_overlay_networks_mean_what_they_mean_to_dockerd() -> anyhow::Result<()> {
-    let lab = Lab::up("mesh-mtu", 1, 0)?;
+    let lab = Lab::up("mesh-mtu", 1, 0)?.in_clear()?;
     lab.load_image(&["m1"])?;
     let option = "com.docker.network.driver.mtu=1400";
     lab.ok(
@@ -408,7 +408,7 @@ fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyh
 
 #[test]
 fn no_request_takes_a_path_that_is_known_to_be_blocked() -> anyhow::Result<()> {
-    let lab = Lab::up("mesh-blocked", 1, 1)?;
+    let lab = Lab::up("mesh-blocked", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
     lab.service("m1", "web", "--mode global -p 8080:80", &["sh", "-c", PAGE])?;
     let answering = |tasks: usize| {

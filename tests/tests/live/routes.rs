@@ -156,6 +156,7 @@ fn every_node_serves_https_and_no_request_crosses_in_clear() -> anyhow::Result<(
     let status = std::fs::read_to_string(format!("/proc/{proxy}/status"))?;
     ensure!(!status.contains("Uid:\t0\t") && status.contains("CapPrm:\t0000000000000000"));
 
+    site.shoal("swarm update --encrypt-networks=false")?;
     let wire = Recording::start(lab, "w1")?;
     let send = |text: &str| site.await_answer("m1", &format!("-A {text} https://shop.test/"), text);
     let is_seen = |text: &str| {

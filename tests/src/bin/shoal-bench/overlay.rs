@@ -26,7 +26,7 @@ const LIMITS_MBIT: [u32; 3] = [1, 100, 1000];
 type Side<'a> = &'a dyn Fn() -> anyhow::Result<f64>;
 
 pub(crate) fn measure() -> anyhow::Result<()> {
-    let lab = Lab::up("bench-overlay", 1, 1)?;
+    let lab = Lab::up("bench-overlay", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
 
     let (plain, mtu) = overlay(&lab, "plain", "")?;
