@@ -35,6 +35,14 @@ impl IpVersion {
         }
     }
 
+    /// Returns 127.0.0.1 or `::1`.
+    pub const fn loopback(self) -> IpAddr {
+        match self {
+            Self::V4 => IpAddr::V4(Ipv4Addr::LOCALHOST),
+            Self::V6 => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        }
+    }
+
     /// Returns the length of an address in bits.
     pub const fn bits(self) -> u8 {
         match self {

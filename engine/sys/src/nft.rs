@@ -333,6 +333,8 @@ pub enum Match {
         value: u32,
         mask: u32,
     },
+    /// The packet has this priority for queues.
+    Priority(u32),
     /// The packet arrived through a link of this device group.
     InputGroup(u32),
     NotInputGroup(u32),
@@ -373,6 +375,14 @@ pub enum Action {
     MarkConnection(Vec<Field>, String),
     /// Gives the packet the mark of its connection.
     MarkPacket,
+    /// Gives the packet the mark that a map holds for the key.
+    MarkPacketBy(Vec<Field>, String),
+    /// Removes the packet's mark.
+    ClearMark,
+    /// Gives the packet this priority for queues.
+    SetPriority(u32),
+    /// Sends an untracked copy of the packet through `lo`. The copy passes the hooks for output.
+    CopyToLoopback,
     /// Rejects the packet with the ICMP error "port unreachable".
     Reject,
     /// Rejects a TCP connection with a reset. The rule must contain the condition

@@ -400,6 +400,45 @@ fn the_kernel_reads_both_forms_alike() {
     assert!(text.len() > 100);
 }
 
+#[test]
+fn the_kernel_reads_both_forms_of_a_copy_alike() {
+    let rulesets = IpVersion::BOTH.map(|version| {
+        let mut ruleset = Ruleset::new(version);
+        let mark = (
+            vec![Datum::Interface("eth0".to_owned())],
+            vec![Datum::Mark(0x5300_0002)],
+        );
+        ruleset.set("marks", Set::map(&[Kind::Interface], &[Kind::Mark], [mark]));
+        let actions = [
+            Action::ClearMark,
+            Action::MarkPacketBy(vec![Field::Input], "marks".to_owned()),
+            Action::SetPriority(0x5348_0002),
+            Action::CopyToLoopback,
+        ];
+        let rules = actions.map(|action| Rule::new([Match::Priority(0x5348_0001)], action));
+        ruleset.chain(
+            "copy",
+            Chain::base(Purpose::Filter, Hook::Input, 0, rules.into()),
+        );
+        ruleset
+    });
+    let (_, text) = Namespace::create(|| {
+        for ruleset in &rulesets {
+            nft(&["-f", "-"], &ruleset.to_text("shoal"));
+        }
+        listing()
+    })
+    .unwrap();
+    let (_, raw) = Namespace::create(|| {
+        let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
+        table.check(&rulesets[0]).unwrap();
+        table.apply_all(&rulesets).unwrap();
+        listing()
+    })
+    .unwrap();
+    assert_eq!(text, raw);
+}
+
 /// Returns rulesets for a test that replaces each of them by each other one. Every kind of change
 /// occurs in one of these replacements.
 fn variants() -> Vec<Ruleset> {

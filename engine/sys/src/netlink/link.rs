@@ -39,6 +39,9 @@ const RTEXT_FILTER_SKIP_STATS: u32 = 8;
 const IFF_UP: u32 = 1;
 const IFF_NOARP: u32 = 0x80;
 
+/// Interface index of `lo` in every network namespace.
+pub const LOOPBACK: u32 = 1;
+
 /// A MAC address.
 pub type Mac = [u8; 6];
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use super::{Action, Datum, Field, Match, Rule, Verdict};
 use crate::ip::{self, IpVersion, octets};
+use crate::netlink::link::LOOPBACK;
 
 /// An expression of the kernel. Register 0 holds the verdict. Registers 1 to 4 hold 16 bytes each.
 /// Registers 8 to 23 refer to the same memory in units of 4 bytes.
@@ -62,6 +63,8 @@ pub(super) enum Expression {
     /// Makes register 1 the source address.
     TranslateSource,
     Masquerade,
+    /// Sends a copy to the address in register 1, through the link in register 2.
+    Duplicate,
     Number {
         modulus: u32,
     },
@@ -82,6 +85,7 @@ pub(super) enum SetName {
 const LINK: u32 = 0;
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
+const META_PRIORITY: u32 = 2;
 const META_MARK: u32 = 3;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
@@ -270,11 +274,11 @@ fn mark(value: u32, mask: u32, out: &mut Vec<Expression>) {
     });
 }
 
-fn group(key: u32, group: u32, equal: bool, out: &mut Vec<Expression>) {
+fn meta(key: u32, value: u32, equal: bool, out: &mut Vec<Expression>) {
     out.push(Expression::Meta { key, register: 1 });
     out.push(Expression::Compare {
         equal,
-        data: group.to_ne_bytes().to_vec(),
+        data: value.to_ne_bytes().to_vec(),
     });
 }
 
@@ -348,9 +352,10 @@ impl Match {
                     data: port.to_be_bytes().to_vec(),
                 });
             }
-            Self::InputGroup(number) => group(META_IIFGROUP, *number, true, out),
-            Self::NotInputGroup(number) => group(META_IIFGROUP, *number, false, out),
-            Self::NotOutputGroup(number) => group(META_OIFGROUP, *number, false, out),
+            Self::Priority(number) => meta(META_PRIORITY, *number, true, out),
+            Self::InputGroup(number) => meta(META_IIFGROUP, *number, true, out),
+            Self::NotInputGroup(number) => meta(META_IIFGROUP, *number, false, out),
+            Self::NotOutputGroup(number) => meta(META_OIFGROUP, *number, false, out),
             Self::Vni(number) => vni(*number, true, out),
             Self::NotVni(number) => vni(*number, false, out),
             Self::FrameSource(end) => frame_source(*end, out),
@@ -407,6 +412,31 @@ fn translate(port: Option<u16>, out: &mut Vec<Expression>) {
     });
 }
 
+fn set_meta(key: u32, value: u32, out: &mut Vec<Expression>) {
+    let data = value.to_ne_bytes().to_vec();
+    out.push(Expression::Data { register: 1, data });
+    out.push(Expression::SetMeta { key });
+}
+
+/// Loads the value that a map holds for the key into register 1.
+fn load_value(version: IpVersion, fields: &[Field], map: &str, out: &mut Vec<Expression>) {
+    load_key(version, fields, out);
+    out.push(Expression::Lookup {
+        set: SetName::Named(map.to_owned()),
+        result: Some(1),
+        negate: false,
+    });
+}
+
+fn copy_to_loopback(version: IpVersion, out: &mut Vec<Expression>) {
+    let operands = [
+        (1, octets(version.loopback())),
+        (2, LOOPBACK.to_ne_bytes().to_vec()),
+    ];
+    out.extend(operands.map(|(register, data)| Expression::Data { register, data }));
+    out.push(Expression::Duplicate);
+}
+
 impl Action {
     fn compile(&self, version: IpVersion, out: &mut Vec<Expression>) {
         match self {
@@ -428,13 +458,7 @@ impl Action {
                 translate(*port, out);
             }
             Self::RedirectBy(fields, map) => {
-                load_key(version, fields, out);
-                out.push(Expression::Lookup {
-                    set: SetName::Named(map.clone()),
-                    result: Some(1),
-                    negate: false,
-                });
-
+                load_value(version, fields, map, out);
                 out.push(Expression::Translate {
                     port_register: Some(register(Field::Destination.quarters(version))),
                 });
@@ -470,18 +494,20 @@ impl Action {
             }
             Self::Masquerade => out.push(Expression::Masquerade),
             Self::MarkConnection(fields, map) => {
-                load_key(version, fields, out);
-                out.push(Expression::Lookup {
-                    set: SetName::Named(map.clone()),
-                    result: Some(1),
-                    negate: false,
-                });
+                load_value(version, fields, map, out);
                 out.push(Expression::SetConnection { key: CT_MARK });
             }
             Self::MarkPacket => {
                 out.push(Field::ConnectionMark.load(version, 1));
                 out.push(Expression::SetMeta { key: META_MARK });
             }
+            Self::MarkPacketBy(fields, map) => {
+                load_value(version, fields, map, out);
+                out.push(Expression::SetMeta { key: META_MARK });
+            }
+            Self::ClearMark => set_meta(META_MARK, 0, out),
+            Self::SetPriority(number) => set_meta(META_PRIORITY, *number, out),
+            Self::CopyToLoopback => copy_to_loopback(version, out),
             Self::Reject => out.push(Expression::Reject { reset: false }),
             Self::Reset => out.push(Expression::Reject { reset: true }),
         }

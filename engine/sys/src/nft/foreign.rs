@@ -25,6 +25,7 @@ use crate::netlink::{
     NLM_F_APPEND, NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attribute, text_of, u32_of,
 };
 
+const HOOK_INPUT: u32 = 1;
 const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
 const INET: u8 = 1;
@@ -37,6 +38,18 @@ struct ChainRef {
     family: u8,
     table: String,
     chain: String,
+}
+
+impl ChainRef {
+    /// Returns the name of the chain in the commands of `nft`.
+    fn name(&self) -> String {
+        let family = match self.family {
+            INET => "inet",
+            IPV6 => "ip6",
+            _ => "ip",
+        };
+        format!("{family} {} {}", self.table, self.chain)
+    }
 }
 
 /// A rule in the chain of another program.
@@ -140,15 +153,38 @@ fn unusual_chains(accepted: &Accepted) -> BTreeSet<String> {
         .filter(|found| {
             found.family == INET || (&*found.table, &*found.chain) != ("filter", "FORWARD")
         })
-        .map(|found| {
-            let family = match found.family {
-                INET => "inet",
-                IPV6 => "ip6",
-                _ => "ip",
-            };
-            format!("{family} {} {}", found.table, found.chain)
-        })
+        .map(ChainRef::name)
         .collect()
+}
+
+/// Returns the chains of other programs that may refuse packets for the host, named as in the commands of `nft`. The
+/// tables of Shoal's daemons do not count.
+pub fn input_filters(socket: &mut NetlinkSocket) -> Result<Vec<String>, NetlinkError> {
+    let mut names = Vec::new();
+    for (found, drops) in base_chains(socket, HOOK_INPUT)? {
+        if found.table.starts_with("shoal") {
+            continue;
+        }
+        let mut read = |chain: &str| effects_of(socket, &found, chain);
+        if drops || ending::may_refuse(&found.chain, &mut read)? {
+            names.push(found.name());
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the effects of the rules of a chain in the table of `beside`.
+fn effects_of(
+    socket: &mut NetlinkSocket,
+    beside: &ChainRef,
+    chain: &str,
+) -> Result<Vec<Effect>, NetlinkError> {
+    let found = ChainRef {
+        chain: chain.to_owned(),
+        ..beside.clone()
+    };
+    let rules = rules_of(socket, &found)?;
+    Ok(rules.into_iter().map(|rule| rule.effect).collect())
 }
 
 /// Adds the rules of those `links` that are not `known`. Returns the number of added rules.
@@ -175,7 +211,7 @@ fn accept_new_links(
 fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usize, NetlinkError> {
     let mut result = Ok(0);
     let owner = table.name().to_owned();
-    for (found, drops) in forward_chains(table.socket())? {
+    for (found, drops) in base_chains(table.socket(), HOOK_FORWARD)? {
         if found.table == owner || found.table == accepted.skipped {
             continue;
         }
@@ -209,17 +245,7 @@ fn accept_in_chain(
         true => Effect::None,
         false => rule.effect.clone(),
     };
-    let mut read = |chain: &str| {
-        let chain = chain.to_owned();
-        let rules = rules_of(
-            table.socket(),
-            &ChainRef {
-                chain,
-                ..found.clone()
-            },
-        )?;
-        Ok::<_, NetlinkError>(Vec::from_iter(rules.into_iter().map(|rule| rule.effect)))
-    };
+    let mut read = |chain: &str| effects_of(table.socket(), &found, chain);
     let place = ending::place(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
     // No firewall has its default there. These chains are written to guard what dockerd accepts in `filter`.
     let place = place.filter(|_| !matches!(found.table.as_str(), "mangle" | "security"));
@@ -350,8 +376,11 @@ fn be32(value: &[u8]) -> u32 {
     u32::from_be(u32_of(value))
 }
 
-/// Returns the chains for forwarded packets, each with the information whether its policy drops them.
-fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(ChainRef, bool)>, NetlinkError> {
+/// Returns the chains of a hook, each with the information whether its policy drops packets.
+fn base_chains(
+    socket: &mut NetlinkSocket,
+    hook_number: u32,
+) -> Result<BTreeSet<(ChainRef, bool)>, NetlinkError> {
     let mut chains = BTreeSet::new();
     for family in FAMILIES {
         for answer in socket.dump(&message(
@@ -366,7 +395,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(ChainRef, bool
             let Some(hook) = find(4) else { continue };
             let number = attribute(hook, 1).map(be32);
             let policy = find(5).map(be32);
-            if number == Some(HOOK_FORWARD) {
+            if number == Some(hook_number) {
                 let text = |kind| find(kind).map(text_of).unwrap_or_default();
                 let chain = ChainRef {
                     family,

@@ -192,6 +192,19 @@ impl Table {
         Ok(())
     }
 
+    /// Checks that the kernel accepts a ruleset. One transaction creates and removes a table with it, so no packet
+    /// passes its rules.
+    pub fn check(&mut self, ruleset: &Ruleset) -> Result<(), NetlinkError> {
+        let name = format!("{}_check", self.name);
+        let table = TableId {
+            version: ruleset.version,
+            name: &name,
+        };
+        let mut messages = replace(table, ruleset, &mut self.next_set);
+        messages.push(wire::table(wire::DELTABLE, table));
+        self.change_others(messages)
+    }
+
     /// Restores the last applied ruleset if another program has changed the table.
     pub fn verify(&mut self) -> Result<Verified, NetlinkError> {
         let Some(wanted) = self.applied.clone() else {

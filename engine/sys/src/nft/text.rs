@@ -207,6 +207,7 @@ impl Display for In<'_, Match> {
             Match::Established => f.write_str("ct state established,related"),
             Match::Translated => f.write_str("ct status dnat"),
             Match::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
+            Match::Priority(number) => write!(f, "meta priority {number:#010x}"),
             Match::InputGroup(group) => write!(f, "iifgroup {group}"),
             Match::NotInputGroup(group) => write!(f, "iifgroup != {group}"),
             Match::NotOutputGroup(group) => write!(f, "oifgroup != {group}"),
@@ -253,6 +254,12 @@ impl Display for In<'_, Action> {
                 write!(f, "ct mark set {} map @{map}", fields(version, key))
             }
             Action::MarkPacket => f.write_str("meta mark set ct mark"),
+            Action::MarkPacketBy(key, map) => {
+                write!(f, "meta mark set {} map @{map}", fields(version, key))
+            }
+            Action::ClearMark => f.write_str("meta mark set 0x00000000"),
+            Action::SetPriority(number) => write!(f, "meta priority set {number:#010x}"),
+            Action::CopyToLoopback => write!(f, "dup to {} device \"lo\"", version.loopback()),
             Action::Reject => f.write_str("reject"),
             Action::Reset => f.write_str("reject with tcp reset"),
         }

@@ -192,10 +192,15 @@ pub(super) fn new_set(table: TableId<'_>, name: &str, set: &Set, id: u32) -> Req
     }
 
     request.put_be32(10, id);
+    let mut notes = Vec::new();
     if set.key == [Kind::Interface] || set.key == [Kind::Mark] {
-        request.put(13, &byte_order(KEY_ORDER, HOST_ORDER));
-    } else if set.values == Values::Data(vec![Kind::Mark]) {
-        request.put(13, &byte_order(DATA_ORDER, HOST_ORDER));
+        notes.extend(byte_order(KEY_ORDER, HOST_ORDER));
+    }
+    if set.values == Values::Data(vec![Kind::Mark]) {
+        notes.extend(byte_order(DATA_ORDER, HOST_ORDER));
+    }
+    if !notes.is_empty() {
+        request.put(13, &notes);
     }
 
     request
@@ -376,6 +381,7 @@ impl Expression {
             Self::Data { .. } | Self::Verdict(_) => "immediate",
             Self::Translate { .. } | Self::TranslateSource => "nat",
             Self::Masquerade => "masq",
+            Self::Duplicate => "dup",
             Self::Number { .. } => "numgen",
             Self::Reject { .. } => "reject",
         }
@@ -445,6 +451,7 @@ impl Expression {
                 numbers(&[(1, 0), (2, version.family().into()), (3, 1), (4, 1)])
             }
             Self::Masquerade => {}
+            Self::Duplicate => numbers(&[(1, 1), (2, 2)]),
             Self::Number { modulus } => numbers(&[(1, 1), (2, *modulus), (3, 0), (4, 0)]),
             Self::Reject { reset } => {
                 numbers(&[(1, u32::from(*reset))]);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use shoal_engine_sys::netlink::link::LOOPBACK;
 use shoal_engine_sys::netlink::traffic::{self, Hook, TokenBucket};
 use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, link};
 use shoal_engine_sys::netns::{self, Namespace};
@@ -11,8 +12,6 @@ use shoal_engine_sys::netns::{self, Namespace};
 use super::plan::{OPEN_MTU, Observed, ObservedLink};
 use crate::error::{NetworkError, Result, vanished};
 use crate::sandbox::rebind;
-
-const LOOPBACK: u32 = 1;
 
 #[derive(Debug)]
 pub(super) struct Shaper {

@@ -70,6 +70,18 @@ pub fn place<E>(
     Ok((drops || is_refused).then_some(start..start + free.count()))
 }
 
+/// Returns whether a chain does more than log packets and jump to empty chains, as a disabled ufw leaves them.
+///
+/// # Errors
+/// `read` fails.
+pub fn may_refuse<E>(
+    chain: &str,
+    read: &mut impl FnMut(&str) -> Result<Vec<Effect>, E>,
+) -> Result<bool, E> {
+    let effect = resolve(&Effect::Jumps(chain.to_owned()), DEPTH, read)?;
+    Ok(!matches!(effect, Effect::None | Effect::Logs))
+}
+
 /// Returns the number of rules that refuse everything and were inserted in front of the jump to `DOCKER-USER`.
 /// `iptables -I FORWARD -j DROP` is meant to stop all traffic, and is no ending.
 pub(super) fn leading_blocks(rules: &[Effect]) -> usize {
@@ -131,6 +143,26 @@ mod tests {
             chain => Effect::Jumps(chain.to_owned()),
         };
         text.split_whitespace().map(effect).collect()
+    }
+
+    #[test]
+    fn logs_and_empty_chains_refuse_nothing() {
+        for (input, expected) in [
+            ("", false),
+            ("EMPTY log EMPTY", false),
+            ("EMPTY some", true),
+            ("log tcp log", true),
+            ("GUARD", true),
+        ] {
+            let mut read = |chain: &str| {
+                Ok::<_, ()>(rules(match chain {
+                    "INPUT" => input,
+                    "GUARD" => "drop",
+                    _ => "",
+                }))
+            };
+            assert_eq!(may_refuse("INPUT", &mut read), Ok(expected), "{input}");
+        }
     }
 
     #[test]
