@@ -189,6 +189,7 @@ impl Engine {
     /// that need a network which does not exist on this node wait for this call or for
     /// [`Self::enter_cluster`].
     pub fn stay_outside(&self) {
+        self.inner().networks.inherit_no_mesh();
         self.inner()
             .cluster
             .membership

@@ -121,6 +121,8 @@ pub struct LocalNetworkOptions {
     pub drop_strangers: bool,
     /// Mark with which other programs let packets into local networks.
     pub accepted_mark: Option<PacketMark>,
+    /// Whether published ports pass the host's input rules unseen, as with dockerd.
+    pub bypasses_firewall: bool,
     /// Whether encrypted networks use the built-in WireGuard even if the kernel has one.
     pub userland_wireguard: bool,
     /// Subnets from which plain overlay traffic is accepted, besides the addresses of the cluster's nodes.
@@ -215,6 +217,7 @@ impl Default for LocalNetworkOptions {
             forwarding: true,
             drop_strangers: true,
             accepted_mark: None,
+            bypasses_firewall: false,
             userland_wireguard: false,
             overlay_sources: Vec::new(),
             rules: true,

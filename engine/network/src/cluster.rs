@@ -94,6 +94,7 @@ impl Core {
         }
 
         let _applying = self.applying.lock();
+        self.firewalls.exemption.inherit_mesh(&new);
         let (old, new) = (self.state.lock().cluster.clone(), Arc::new(new));
         let Changes {
             networks: changed,

@@ -1,6 +1,7 @@
 //! The controller, through which the engine uses the networks of this node.
 
 pub(crate) mod data_path;
+mod exemption;
 mod host_table;
 pub(crate) mod repair;
 mod restore;

@@ -1,5 +1,8 @@
-//! Lets the packets of containers pass the firewalls of other programs: nftables, `iptables-legacy` and firewalld.
+//! Lets the packets of containers pass the firewalls of other programs: nftables, `iptables-legacy` and firewalld. Their
+//! [`input`] rules decide about published ports.
 
+pub(crate) mod exemption;
+pub(crate) mod input;
 mod mesh_guard;
 mod refusals;
 pub(super) mod wanted;
@@ -14,10 +17,14 @@ use shoal_engine_sys::netlink::link;
 use shoal_engine_sys::nft::foreign::{self, Links, user_chain};
 use shoal_engine_sys::process;
 
+use self::exemption::Exemption;
+use self::input::Input;
 use super::error::{Collected, NetworkError, Result};
 use super::host::Host;
+use super::rules::detour::Detour;
 use super::rules::firewalld::Firewalld;
 use super::rules::legacy;
+use super::state::disk::Disk;
 
 /// Name of firewalld's nftables table.
 const FIREWALLD_TABLE: &str = "firewalld";
@@ -33,8 +40,10 @@ fn has_docker_rules(host: &Host) -> Result<bool> {
 }
 
 /// The daemon's knowledge of the firewalls of other programs.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Firewalls {
+    pub input: Input,
+    pub exemption: Exemption,
     /// Whether the host had Docker's rules for published ports when the daemon started.
     pub had_docker_rules: bool,
     /// Whether these rules are still there, and Docker has not been seen since.
@@ -52,13 +61,34 @@ pub(super) struct Firewalls {
 }
 
 impl Firewalls {
-    pub(super) fn new(host: &Host) -> Result<Self> {
+    pub(super) fn new(host: &Host, disk: Disk) -> Result<Self> {
         let had_docker_rules = host.options.rules && has_docker_rules(host)?;
         Ok(Self {
+            input: Input::new(host),
+            exemption: Exemption::open(disk),
             had_docker_rules,
             has_docker_leftovers: AtomicBool::new(had_docker_rules),
-            ..Self::default()
+            firewalld: Mutex::default(),
+            were_updated: AtomicBool::new(false),
+            has_ipv6_rules: AtomicBool::new(false),
+            opened_chains: Mutex::default(),
+            mesh_guard: Mutex::default(),
         })
+    }
+
+    /// Returns `None` if published ports bypass the host's input rules.
+    pub(super) fn detour(&self, host: &Host, version: IpVersion) -> Option<Detour> {
+        self.input.detour(host, version, self.exemption.ports())
+    }
+
+    /// Returns the warning about exempt ports; `None` if no port bypasses a firewall.
+    pub(super) fn exemption_warning(&self) -> Option<String> {
+        exemption::warning(&self.exemption.ports(), &self.input.firewalls())
+    }
+
+    /// Returns the commands that keep the exempt ports open without their exemption.
+    pub(super) fn exemption_rules(&self) -> Vec<String> {
+        exemption::rules(self.exemption.ports(), &self.input.firewalls())
     }
 
     /// Returns the warnings that the last checks of the firewalls have left.
@@ -138,6 +168,7 @@ impl Firewalls {
 
     /// Removes what this daemon has added to the firewalls.
     pub(super) fn clear(&self, host: &Host, errors: &mut Collected) {
+        errors.note(input::sync_filters(host, &BTreeSet::new()));
         errors.note(foreign::accept_forwarding(
             &mut host.rules.lock().table,
             &Links::default(),

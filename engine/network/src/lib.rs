@@ -16,6 +16,7 @@
 //!
 //! ## Other entry points
 //! - A client connects to a name or a published port: `rules.rs`, `mesh.rs` and `companion.rs`.
+//! - The host's firewall judges a client of a published port: `rules/detour.rs`, then `firewalls/input.rs`.
 //! - A task answers a client whose address it sees: `rules/way_back.rs`.
 //! - A task joins a macvlan network or a bridge of the cluster: `cluster/instances.rs` and `sandbox/macvlan.rs`.
 //! - An endpoint reaches all nodes of its network: `proto/src/assignment/compact.rs`,

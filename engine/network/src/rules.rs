@@ -13,10 +13,11 @@
 //! - Overlay networks have no endpoint for a load balancer, which saves a hop and one address for
 //!   each node. `network inspect` shows no `lb-NETWORK`, because nothing would have its address.
 //! - Unlike in dockerd 28, the kernel also translates the connections of containers to published
-//!   ports, so a closed `INPUT` chain does not cut them off.
+//!   ports, so a closed `INPUT` chain does not cut them off. Those of other machines take a [`detour`] through it.
 
 pub mod balancers;
 pub mod bridge_sets;
+pub mod detour;
 pub(crate) mod firewalld;
 pub mod host;
 pub(crate) mod legacy;
@@ -55,6 +56,10 @@ fn service_key(protocol: Protocol, port: u16) -> Vec<Datum> {
 
 fn accept(matches: impl Into<Vec<Match>>) -> Rule {
     Rule::new(matches, Action::Verdict(Verdict::Accept))
+}
+
+fn jump(chain: &str) -> Action {
+    Action::Verdict(Verdict::Jump(chain.to_owned()))
 }
 
 pub(super) fn discard(matches: impl Into<Vec<Match>>) -> Rule {

@@ -145,11 +145,13 @@ fn warnings(info: &EngineInfo, options: &EngineOptions, inner: &Inner) -> Option
     ];
     let of_mounts = mount_warnings(inner, options);
     let of_disk = inner.disk_pressure.borrow().clone();
+    let of_ports = inner.networks.exemption_warning();
     let warnings: Vec<_> = missing
         .iter()
         .filter(|(is_missing, _)| *is_missing)
         .map(|(_, text)| *text)
         .chain(inner.networks.firewall_warnings())
+        .chain(of_ports.as_deref())
         .chain(of_mounts.iter().map(String::as_str))
         .chain(of_disk.as_deref())
         .map(|text| format!("WARNING: {text}"))

@@ -274,6 +274,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Packet filter of the kernel to use"),
     directive("bridge-accept-fwmark", Text, Start,
         "Let packets with this firewall mark, VALUE or VALUE/MASK, into bridge networks"),
+    directive("ports-bypass-firewall", Switch, Start,
+        "Let published ports bypass the host's input rules, as dockerd does"),
     directive("overlay-sources", List, Start,
         "Accept plain overlay traffic from this subnet, besides the addresses of the nodes")
         .flag("overlay-source"),

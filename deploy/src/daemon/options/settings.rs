@@ -467,6 +467,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         accepted_mark: reader.parsed("bridge-accept-fwmark").map_err(|error| {
             anyhow::anyhow!("{error}: expected VALUE or VALUE/MASK, where VALUE is not 0 and has only bits of MASK")
         })?,
+        bypasses_firewall: reader.switch("ports-bypass-firewall").unwrap_or(false),
         overlay_sources: overlay_sources(reader)?,
         rules,
         proxy: reader.switch("userland-proxy").unwrap_or(true),

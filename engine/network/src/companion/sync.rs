@@ -197,7 +197,10 @@ impl Core {
     /// Returns whether the companion listens on a port. Otherwise it only reserves the port.
     fn listens(&self, key: PortKey) -> bool {
         let local = &self.options.local;
-        let needs_relay = local.proxy || !local.rules || key.host_ip.is_ipv6();
+        let needs_relay = local.proxy
+            || !local.rules
+            || key.host_ip.is_ipv6()
+            || self.firewalls.input.needs_relay();
         needs_relay && key.protocol != Protocol::Sctp
     }
 

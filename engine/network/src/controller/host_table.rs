@@ -89,6 +89,7 @@ impl Core {
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             has_docker_rules: self.firewalls.had_docker_rules,
             accepted_mark: self.options.local.accepted_mark,
+            detour: self.firewalls.detour(&self.host, version),
             ..HostRules::default()
         };
 

@@ -88,7 +88,13 @@ impl Core {
             "forwarding",
             self.ensure_needed_forwarding().map(usize::from),
         );
-        findings.note("bridges", self.resync_links());
+        let mut links = Vec::new();
+        findings.note("bridges", self.resync_links(&mut links));
+        // Every host has `lo`, so the list is empty only if the kernel has refused it.
+        if !links.is_empty() {
+            let synced = self.firewalls.input.sync(&self.host, &links);
+            findings.note("input rules", synced.map(|()| 0));
+        }
         findings.note("unused networks", self.remove_idle_instances().map(|()| 0));
         findings.note("macvlan networks", self.repair_macvlans(findings.is_first));
         findings.note("cluster networks", self.sync_overlays(Scope::Kernel));
@@ -144,32 +150,30 @@ impl Core {
     }
 
     /// Creates missing bridges and their addresses, attaches links to them again, and removes links that belong to no
-    /// endpoint.
-    fn resync_links(&self) -> Result<usize> {
+    /// endpoint. Leaves the host's links in `links`, because a second listing would be slow beside many containers.
+    fn resync_links(&self, links: &mut Vec<Link>) -> Result<usize> {
         let _defining = self.bridges.defining.lock();
         // List the links before reading the state. Endpoints and networks are stored before their
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
-        let links = link::list(&mut self.host.route.lock())?;
-        let missing = self.broken_bridges(&links)?;
+        *links = link::list(&mut self.host.route.lock())?;
+        let missing = self.broken_bridges(links)?;
         let mut count = 0;
         for bridge in &missing {
             count += usize::from(self.ensure_bridge(bridge)?);
         }
 
-        let links = if missing.is_empty() {
-            links
-        } else {
-            link::list(&mut self.host.route.lock())?
-        };
+        if !missing.is_empty() {
+            *links = link::list(&mut self.host.route.lock())?;
+        }
 
         let requests = {
             let state = self.state.lock();
-            let mut requests = misplaced_ports(&state, &links);
+            let mut requests = misplaced_ports(&state, links);
             count += requests.len();
             // These links do not count as repairs: the kernel removes the links of a container some time
             // after its end.
-            requests.extend(self.garbage(&state, &links));
+            requests.extend(self.garbage(&state, links));
             requests
         };
 

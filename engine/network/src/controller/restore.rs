@@ -4,18 +4,44 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shoal_engine_sys::netlink::{Family, NetlinkSocket};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, link};
 use shoal_engine_sys::netns;
 use shoal_proto::error::Failure;
 
 use crate::cluster::Scope;
 use crate::companion::TRANSIT_FILE;
 use crate::error::{Collected, NetworkError, Result};
+use crate::firewalls::exemption::Source;
 use crate::mesh::ROUTER_FILE;
 use crate::sandbox::shaper::SHAPER_PREFIX;
 use crate::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use crate::state::core::Core;
 use crate::state::{LiveSandbox, SandboxKernel, SandboxRecord};
+
+/// Prepares the way of published ports through the input rules, so that the daemon's first rules close no port.
+fn take_over_input(core: &Core) -> Result<()> {
+    let state = core.state.lock();
+    let ports = Vec::from_iter(state.records.values().flat_map(SandboxRecord::ports));
+    let cluster = state.cluster.clone();
+    drop(state);
+
+    let exemption = &core.firewalls.exemption;
+    let open = ports
+        .iter()
+        .filter(|port| !port.is_routed && !port.host_ip.is_loopback());
+    exemption.inherit(
+        Source::Sandboxes,
+        open.map(|port| (port.protocol, port.host_port)),
+    );
+    if let Some(cluster) = cluster {
+        exemption.inherit_mesh(&cluster);
+    }
+
+    let links = link::list(&mut core.host.route.lock())?;
+    // The first comparison tries again, and reports the error.
+    drop(core.firewalls.input.sync(&core.host, &links));
+    Ok(())
+}
 
 impl Core {
     /// Takes over the networks of an earlier daemon: sandboxes, DNS servers, host ports and overlay
@@ -46,6 +72,7 @@ impl Core {
         self.adopt_overlays();
         self.mesh.take_over(&self.host)?;
         self.take_over_names();
+        take_over_input(self)?;
         self.take_over_senders()?;
         self.take_over_mesh_ports()?;
         // The companion goes on with the tables of the earlier daemon until all new ones are complete.

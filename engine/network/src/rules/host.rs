@@ -15,10 +15,11 @@ use shoal_host::options::PacketMark;
 use shoal_proto::spec::Protocol;
 
 use super::bridge_sets::BridgeSets;
+use super::detour::Detour;
 use super::mesh::{MeshBalancers, MeshTable};
 use super::{
-    PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, discard, names,
-    service_key,
+    PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, discard, jump,
+    names, service_key,
 };
 use crate::addresses::gateway_mode::GatewayMode;
 use crate::types::PublishedPort;
@@ -45,6 +46,8 @@ pub struct HostRules {
     pub has_docker_rules: bool,
     /// Mark of packets that may enter all networks except internal ones.
     pub accepted_mark: Option<PacketMark>,
+    /// `None` if published ports bypass the host's input rules.
+    pub detour: Option<Detour>,
 }
 
 /// Settings of a local network's bridge that affect the rules.
@@ -98,16 +101,12 @@ fn loopback(version: IpVersion, field: Field) -> Match {
 
 /// Returns the rules that leave IPv6 connections to the companion if the kernel cannot forward them: those to the
 /// loopback address, and those from a link-local address.
-fn unforwardable() -> [Rule; 2] {
+pub(super) fn unforwardable() -> [Rule; 2] {
     let link_local = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
     [
         accept([loopback(IpVersion::V6, Field::Destination)]),
         accept([Match::Subnet(Field::Source, link_local.into(), 10)]),
     ]
-}
-
-fn jump(chain: &str) -> Action {
-    Action::Verdict(Verdict::Jump(chain.to_owned()))
 }
 
 impl HostRules {
@@ -122,6 +121,7 @@ impl HostRules {
         let mut ruleset = self.mesh(balancers);
         self.ports(&mut ruleset);
         self.translation(sets, &mut ruleset);
+        self.add_detour(balancers, &mut ruleset);
         self.forwarding(sets, &mut ruleset);
         Self::isolation(sets, &mut ruleset);
         self.close_relays(sets, &mut ruleset);
@@ -167,7 +167,7 @@ impl HostRules {
     }
 
     /// Returns the published ports that have a port of the host.
-    fn translated(&self) -> impl Iterator<Item = &(PublishedPort, IpAddr)> {
+    pub(super) fn translated(&self) -> impl Iterator<Item = &(PublishedPort, IpAddr)> {
         self.published.iter().filter(|(port, _)| !port.is_routed)
     }
 
@@ -272,17 +272,22 @@ impl HostRules {
             loopback(self.version, Field::Destination),
         ]);
 
+        let rules = Vec::from_iter(self.to_returned().into_iter().chain([guard]));
         ruleset.chain(
             "guard",
-            Chain::base(Purpose::Filter, Hook::Prerouting, PRIORITY_RAW, vec![guard]),
+            Chain::base(Purpose::Filter, Hook::Prerouting, PRIORITY_RAW, rules),
         );
 
         // The administrator's own translations come first. Among chains with the priority of iptables, the order
         // would change with each start of the daemon.
         let priority = PRIORITY_DESTINATION + if self.has_docker_rules { -1 } else { 1 };
-        for (name, hook) in [("prerouting", Hook::Prerouting), ("output", Hook::Output)] {
-            let rule = Rule::new([Match::LocalDestination], jump("ports"));
-            ruleset.chain(name, Chain::base(Purpose::Nat, hook, priority, vec![rule]));
+        for (name, hook, first) in [
+            ("prerouting", Hook::Prerouting, self.to_arrivals()),
+            ("output", Hook::Output, None),
+        ] {
+            let to_ports = Rule::new([Match::LocalDestination], jump("ports"));
+            let rules = Vec::from_iter(first.into_iter().chain([to_ports]));
+            ruleset.chain(name, Chain::base(Purpose::Nat, hook, priority, rules));
         }
 
         ruleset.set(names::BRIDGES, sets.set(names::BRIDGES, &[Kind::Interface]));
@@ -295,17 +300,18 @@ impl HostRules {
         )];
 
         rules.extend(self.bridges.iter().filter_map(BridgeRules::chosen_source));
-        let lengths: BTreeSet<u8> = self
-            .bridges
-            .iter()
-            .filter_map(|b| Some(b.subnet?.prefix_len()))
-            .collect();
-        for length in lengths {
+        for length in self.prefix_lengths() {
             rules.extend(Self::masquerade(length, sets, ruleset));
         }
 
         let chain = Chain::base(Purpose::Nat, Hook::Postrouting, PRIORITY_SOURCE + 1, rules);
         ruleset.chain("postrouting", chain);
+    }
+
+    /// Returns the prefix lengths of the bridges' subnets.
+    pub(super) fn prefix_lengths(&self) -> BTreeSet<u8> {
+        let subnets = self.bridges.iter().filter_map(|bridge| bridge.subnet);
+        subnets.map(|subnet| subnet.prefix_len()).collect()
     }
 
     /// Adds the sets of the networks whose subnets have this prefix length, and returns the rules that

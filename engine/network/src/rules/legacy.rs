@@ -85,6 +85,19 @@ pub(crate) fn read(version: IpVersion, creates: bool) -> io::Result<Option<Strin
     run(&reader(version), &["--table", "filter"]).map(Some)
 }
 
+/// Returns whether the chain `INPUT` may refuse packets.
+pub(crate) fn filters_input(version: IpVersion) -> io::Result<bool> {
+    let Some(saved) = read(version, false)? else {
+        return Ok(false);
+    };
+    let mut read = |chain: &str| {
+        let effects = rules_in(&saved, chain).map(|rule| effect(&saved, rule));
+        Ok::<_, Infallible>(Vec::from_iter(effects))
+    };
+    let Ok(has_rules) = ending::may_refuse("INPUT", &mut read);
+    Ok(has_rules || saved.contains("\n:INPUT DROP "))
+}
+
 fn has_table(version: IpVersion, name: &str) -> bool {
     let family = iptables(version).trim_end_matches("tables");
     let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"))

@@ -20,6 +20,8 @@ const SCOPED: &str = "mesh_at";
 const SEEING: &str = "mesh_seeing";
 /// Map from the ports with backends to their chains.
 const SERVED: &str = "mesh";
+/// Set of the keys of that map. Older kernels cannot use a map as a set.
+pub(super) const SERVED_PORTS: &str = "mesh_served";
 /// Set of the ports without backends.
 const IDLE: &str = "mesh_idle";
 
@@ -80,7 +82,8 @@ impl MeshPort {
         let mut balancer = Balancer::default();
         if !self.backends.is_empty() {
             let chain = format!("mesh_{}_{}", self.protocol.into_str(), self.published);
-            balancer = Balancer::served(SERVED, key, chain, self.rules(rotation));
+            balancer = Balancer::served(SERVED, key.clone(), chain, self.rules(rotation));
+            balancer.add_keys(SERVED_PORTS, [key]);
         } else if self.spared.is_empty() && self.only_on.is_none() {
             balancer.add_keys(IDLE, [key]);
         }

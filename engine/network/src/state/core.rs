@@ -70,7 +70,7 @@ impl Core {
 
         Ok(Self {
             companion: Mutex::new(companion),
-            firewalls: Firewalls::new(&host)?,
+            firewalls: Firewalls::new(&host, disk.clone())?,
             mesh: Mesh::default(),
             state: Mutex::default(),
             overlays: Overlays::default(),

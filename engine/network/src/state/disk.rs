@@ -290,6 +290,31 @@ impl Disk {
         write().map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
+    /// Returns whether a daemon has stored a network in this data root.
+    pub(crate) fn has_networks(&self) -> bool {
+        let has_file = fs::read_dir(&self.networks).is_ok_and(|mut all| all.next().is_some());
+        has_file || self.old_networks_file().exists()
+    }
+
+    fn exemption_file(&self) -> PathBuf {
+        self.lasting.join("exempt-ports.json")
+    }
+
+    /// Loads the ports that bypass the host's firewall. Releases up to 0.5 have no such file.
+    pub(crate) fn load_exemption<T: serde::de::DeserializeOwned>(&self) -> Result<Option<T>> {
+        let path = self.exemption_file();
+        path.exists().then(|| read_json(path)).transpose()
+    }
+
+    pub(crate) fn save_exemption(&self, exemption: &impl serde::Serialize) -> Result<()> {
+        let path = self.exemption_file();
+        let write = || {
+            write_file(&path, &serde_json::to_vec(exemption)?, true)?;
+            File::open(&self.lasting)?.sync_all()
+        };
+        write().map_err(NetworkError::io(format!("write {}", path.display())))
+    }
+
     /// Removes `<exec_root>/network`.
     pub(crate) fn remove_transient(&self) -> Result<()> {
         let what = format!("remove {}", self.transient.display());

@@ -28,6 +28,7 @@ use crate::container::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
 use crate::container::{cgroup, launch, mounts, record};
 use crate::engine::Inner;
 use crate::health;
+use shoal_network::PortPublish;
 use shoal_runtime::shim::client::{self, Presence, Shim, ShimError};
 use shoal_runtime::shim::config::ExitRecord;
 use shoal_runtime::shim::protocol;
@@ -74,6 +75,10 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
         inner.containers.insert(&id, Container::new(record, folder));
     }
     let all = inner.containers.all();
+    inner
+        .networks
+        .inherit_ports(lost_ports(inner, &all))
+        .await?;
     kill_unreachable(inner, &all).await;
     let found: Vec<_> = futures::stream::StreamExt::collect(futures::stream::StreamExt::buffered(
         futures::stream::iter(
@@ -109,6 +114,28 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     cleaned.await.map_err(|error| Failure::internal(&error))?;
     resume(inner);
     Ok(())
+}
+
+/// Returns the ports of the containers that have lost their networks to a reboot or to the end of the last daemon.
+fn lost_ports(inner: &Inner, all: &[Arc<Container>]) -> Vec<PortPublish> {
+    let mut ports = Vec::new();
+    for container in all {
+        if !inner.networks.endpoints(&container.id).is_empty() {
+            continue;
+        }
+
+        let record = container.record();
+        let state = &record.state;
+        let has_run =
+            state.phase.has_process() || state.phase == Phase::Restarting || state.interrupted;
+        // The executor stops its tasks before a shutdown.
+        if has_run || record.internal.task.is_some() {
+            // The creation of the container has checked this list.
+            let list = network::ports::publish_list(&record.config, &record.host_config);
+            ports.extend(list.unwrap_or_default());
+        }
+    }
+    ports
 }
 
 /// Disconnects running containers from local networks whose files are lost, so that nothing shows their dead addresses
