@@ -65,6 +65,7 @@ pub enum Kind {
     Standby,
     Unconfirmed,
     Receiver,
+    Firewall,
 }
 
 impl Kind {
@@ -103,6 +104,7 @@ impl Kind {
             Self::Standby => ("standby", "service"),
             Self::Unconfirmed => ("unconfirmed", "cluster"),
             Self::Receiver => ("receiver", "receiver"),
+            Self::Firewall => ("firewall", "node"),
         }
     }
 }

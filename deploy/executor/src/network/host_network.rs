@@ -210,6 +210,7 @@ impl HostWatch {
     fn note_problems(&self, probes: &PathProbes, is_encrypted: bool) {
         let faults = probes.faults();
         let taken = self.networks.taken_mesh_ports();
+        let exemption = self.networks.exemption_warning().unwrap_or_default();
         let mut state = self.state.lock();
         let taken = taken
             .union(&state.withheld)
@@ -221,9 +222,10 @@ impl HostWatch {
             true => &mut report.faulty_tunnels,
             false => &mut report.faulty_paths,
         };
-        if *reported != faults || report.taken_ports != taken {
+        if *reported != faults || report.taken_ports != taken || report.exemption != exemption {
             *reported = faults;
             report.taken_ports = taken;
+            report.exemption = exemption;
             self.changed.notify_one();
         }
     }

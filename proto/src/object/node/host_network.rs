@@ -57,6 +57,9 @@ pub struct HostNetwork {
     /// The reason why the node does not serve its routes, as text for users; empty if it does.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub proxy_error: String,
+    /// The published ports that bypass the host's firewall and their cure, as text for users; empty if there are none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub exemption: String,
 }
 
 /// A fault of the data path between two nodes.

@@ -93,6 +93,9 @@ impl Host<'_> {
             let detail = format!("the node cannot serve routes: {}", network.proxy_error);
             self.add(Kind::RoutesUnserved, detail);
         }
+        if !network.exemption.is_empty() {
+            self.add(Kind::PortsExempt, &network.exemption);
+        }
 
         // Lists ask about thousands of nodes, and nearly all of them have no fault.
         if !network.faulty_paths.is_empty() || !network.faulty_tunnels.is_empty() {

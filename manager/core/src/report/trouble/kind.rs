@@ -141,6 +141,8 @@ kinds! {
     AccessClosed = Warn, NodeFault, health: Health::Impaired, node: "access", doctor: NODE_FAULT;
     /// A node reports the encryption key of another node.
     Encryption = Warn, NodeFault, health: Health::Impaired, node: "encryption", doctor: NODE_FAULT;
+    /// Ports from before an upgrade or import [bypass a node's firewall](../networks/firewall.md#exempt-ports).
+    PortsExempt = Warn, Firewall, node: "firewall", doctor: PORTS_EXEMPT;
     /// An overlay network uses 80 % of its addresses, and does not [grow](../networks/addresses.md).
     NetworkFilling = Warn, Network, doctor: NETWORK_FULL;
     /// Such a network has no free address.
@@ -227,6 +229,7 @@ checks! {
     NODE_DOWN = of_problem("node-down"), "a node is down, or the other managers cannot reach it";
     NODE_SICK = of_problem("node-sick"), "a node cannot write, lacks memory or processes, or has a twin";
     NODE_FAULT = of_problem("node-fault"), "a node cannot serve a port, a route or a network";
+    PORTS_EXEMPT = of_problem("ports-exempt"), "published ports bypass the firewall of a node";
     NETWORK_FULL = of_problem("network-full"),
         "an overlay network has used 80 % of its addresses, and does not grow by itself";
     RECEIVER = of_problem("receiver"), "messages about problems do not arrive";

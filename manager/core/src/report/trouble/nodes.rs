@@ -99,6 +99,10 @@ pub(super) fn about(node: &Node, name: &str, kind: Kind) -> Trouble {
         Kind::Unwritable => with("cannot write to its disk", &format!("dmesg # on {name}")),
         Kind::NodeMemory => with("has run out of memory", &format!("shoal stats # on {name}")),
         Kind::Processes => with("is short of processes", &format!("shoal stats # on {name}")),
+        Kind::PortsExempt => with(
+            "has published ports that bypass its firewall",
+            &format!("shoal system obey-firewall --dry-run # on {name}"),
+        ),
         Kind::Disk => with(
             "is short of disk space",
             &format!("shoal system df # on {name}"),

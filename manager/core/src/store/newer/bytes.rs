@@ -120,6 +120,7 @@ fn node() -> Object {
             faulty_tunnels: [(node.id, PathFault::Blocked)].into(),
             tunnel_key: Some([1; 32]),
             proxy_error: "a port is taken".into(),
+            exemption: "a port is open".into(),
             contacted: Some(vec!["10.1.0.0/24".parse().unwrap()]),
             ..HostNetwork::default()
         })),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 use shoal_proto::object::stack::Stack;
-use shoal_proto::object::{Cluster, Inherited, Service, Task, TaskStatus, Volume, VolumeKind};
+use shoal_proto::object::{
+    Cluster, Inherited, NodeDescription, Service, Task, TaskStatus, Volume, VolumeKind,
+};
 use shoal_proto::spec::ServiceSpec;
 
 use super::specs_of;
@@ -40,8 +42,9 @@ impl Restrict for Change {
                 .iter_mut()
                 .for_each(|change| change.restrict(level)),
             Self::Task { patch, .. } => patch.status.restrict(level),
+            Self::Node { patch, .. } => patch.description.restrict(level),
             // No other patch has gained a field, and a new task has found nothing yet.
-            Self::Node { .. } | Self::Service { .. } | Self::NewTask(_) | Self::Delete { .. } => {}
+            Self::Service { .. } | Self::NewTask(_) | Self::Delete { .. } => {}
         }
     }
 }
@@ -51,6 +54,7 @@ impl Restrict for Object {
         match self {
             Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),
+            Self::Node(node) => Arc::make_mut(node).description.restrict(level),
             Self::Service(service) => service.restrict(level),
             Self::Task(task) => task.restrict(level),
             Self::Volume(volume) => volume.restrict(level),
@@ -63,6 +67,16 @@ impl Restrict for Object {
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
         self.spec.reset_extensions_above(level);
+    }
+}
+
+impl Restrict for NodeDescription {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Firewall.is_in(level)
+            && let Some(network) = &mut self.host_network
+        {
+            Arc::make_mut(network).exemption.clear();
+        }
     }
 }
 

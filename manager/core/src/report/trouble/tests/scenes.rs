@@ -84,6 +84,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
         }
         Kind::AccessClosed => sicken(world, kind),
         Kind::RoutesUnserved => report(world, |host| host.proxy_error = "taken".into()),
+        Kind::PortsExempt => report(world, |host| host.exemption = "5432/tcp".into()),
         Kind::Encryption => {
             world.add_node(2);
             world.change_node(2, |node| {
