@@ -27,6 +27,7 @@ pub(crate) mod exposure;
 pub(crate) mod files;
 pub(crate) mod images;
 mod networks;
+mod ports;
 mod refused;
 pub(crate) mod signatures;
 pub(crate) mod software;
@@ -262,6 +263,9 @@ fn build_routes() -> Vec<Route> {
 fn network_and_volume_routes() -> Vec<Route> {
     vec![
         route!(POST "/shoal/v1/networks/{id}/subnets", Admin => networks::add_subnets),
+        route!(GET "/shoal/v1/ports/exemption", AdminRead => ports::show_exemption),
+        route!(POST "/shoal/v1/ports/exemption", Admin => ports::exempt),
+        route!(DELETE "/shoal/v1/ports/exemption", Admin => ports::end_exemption),
         route!(GET "/networks", Read => networks::list),
         // As in dockerd, `/networks` is the only path that is also served with a slash at its end.
         route!(GET "/networks/", Read => networks::list),

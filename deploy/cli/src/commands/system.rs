@@ -3,6 +3,7 @@
 
 mod df;
 mod dial;
+mod firewall;
 mod info;
 mod prune;
 mod verbose;
@@ -40,6 +41,7 @@ enum SystemCommand {
     DialStdio(dial::DialArgs),
     Events(EventsArgs),
     Info(InfoArgs),
+    ObeyFirewall(firewall::ObeyFirewallArgs),
     Prune(prune::PruneArgs),
 }
 
@@ -50,6 +52,7 @@ impl SystemArgs {
             SystemCommand::DialStdio(args) => args.run(context).await,
             SystemCommand::Events(args) => args.run(context).await,
             SystemCommand::Info(args) => args.run(context).await,
+            SystemCommand::ObeyFirewall(args) => args.run(context).await,
             SystemCommand::Prune(args) => args.run(context).await,
         }
     }

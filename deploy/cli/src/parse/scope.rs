@@ -22,7 +22,8 @@ const COMMANDS: [(Scope, &str); 4] = [
          rmi, run, start, stop, unpause, update, wait, builder prune, image prune, image rm, \
          network connect, network create, network disconnect, network prune, network rm, \
          swarm init, swarm join, swarm leave, swarm reconnect, \
-         swarm restore, swarm unlock, system prune, volume create, volume prune, volume rm",
+         swarm restore, swarm unlock, system obey-firewall, system prune, \
+         volume create, volume prune, volume rm",
     ),
 ];
 

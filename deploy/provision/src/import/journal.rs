@@ -1,5 +1,7 @@
 //! The stored record of imports, from which they are completed or undone.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use shoal_api_types::{Document, EndedTask, Service, ServiceSpec};
@@ -119,6 +121,20 @@ impl Cutover {
 
     pub fn has_stack(&self, name: &str) -> bool {
         self.stacks.iter().any(|stack| stack == name)
+    }
+
+    /// Returns the ports with fixed numbers that the services publish, such as `80/tcp`.
+    pub fn published_ports(&self) -> BTreeSet<String> {
+        let name = |port: &Value| {
+            let number = port["PublishedPort"]
+                .as_u64()
+                .filter(|number| *number != 0)?;
+            let protocol = port["Protocol"].as_str().filter(|name| !name.is_empty());
+            Some(format!("{number}/{}", protocol.unwrap_or("tcp")))
+        };
+        let services = self.services.iter();
+        let lists = services.filter_map(|one| one.shoal_spec["EndpointSpec"]["Ports"].as_array());
+        lists.flatten().filter_map(name).collect()
     }
 
     fn includes(&self, service: &str, stack: &str) -> bool {

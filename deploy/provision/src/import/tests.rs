@@ -332,7 +332,9 @@ fn a_spec_gets_shoals_names_and_keeps_unknown_members() {
     expected["TaskTemplate"]["Networks"][0]["Target"] = json!("front");
     expected["TaskTemplate"]["Placement"]["Constraints"][0] = json!("node.id!=s2");
     expected["EndpointSpec"]["Ports"][0]["PublishedPort"] = json!(30_002);
-    let moved = survey.group().cutover.services.remove(0);
+    let mut cutover = survey.group().cutover;
+    assert_eq!(Vec::from_iter(cutover.published_ports()), ["30002/tcp"]);
+    let moved = cutover.services.remove(0);
     assert_eq!((moved.docker_spec, moved.shoal_spec), (given, expected));
 }
 

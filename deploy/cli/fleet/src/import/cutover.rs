@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail};
 use shoal_api_types::{ClusterVolume, Task};
+use shoal_cli_client::is_not_found;
 use shoal_provision::import::{Container, Cutover, Phase, Record, VolumeCopy};
 use shoal_render::output;
 
@@ -24,6 +25,7 @@ pub(super) async fn finish(swarms: &mut Swarms<'_>, record: Record) -> anyhow::R
 async fn try_finish(swarms: &mut Swarms<'_>, mut record: Record) -> anyhow::Result<()> {
     let title = record.cutover.title();
     if record.phase == Phase::Stopping {
+        exempt_ports(swarms, &record.cutover).await?;
         output::line(format!("{title}: stopping in Docker"))?;
         stop_in_docker(swarms, &record.cutover).await?;
         copy_volumes(swarms, &record.cutover.volumes, &["--last", &record.id]).await?;
@@ -37,6 +39,28 @@ async fn try_finish(swarms: &mut Swarms<'_>, mut record: Record) -> anyhow::Resu
     starter.start(&record.cutover).await?;
     record.phase = Phase::Done;
     swarms.store(&record).await
+}
+
+/// Docker's ports bypass the firewalls of its machines, and the import must not close them.
+async fn exempt_ports(swarms: &Swarms<'_>, cutover: &Cutover) -> anyhow::Result<()> {
+    let ports = Vec::from_iter(cutover.published_ports());
+    for host in &swarms.hosts {
+        // A service may publish a range of thousands, and the length of an address is limited.
+        for some in ports.chunks(200) {
+            let request = host.shoal.post("/shoal/v1/ports/exemption");
+            let request = some
+                .iter()
+                .fold(request, |request, port| request.query("port", port));
+            match request.done().await {
+                // Release 0.5 lacks the route, and its upgrade exempts the ports.
+                Err(error) if is_not_found(&error) => {}
+                other => other.with_context(|| {
+                    format!("cannot keep the ports open on {}", host.node.hostname)
+                })?,
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn stop_in_docker(swarms: &Swarms<'_>, cutover: &Cutover) -> anyhow::Result<()> {
