@@ -1,6 +1,7 @@
 //! Tests of the daemon beside the firewall of its host.
 
 use anyhow::ensure;
+use shoal_tests::lab::binary;
 
 use super::host::Host;
 use super::{fetch, serve, until};
@@ -80,6 +81,78 @@ fn rules_for_loopback_apply_to_published_ports() -> anyhow::Result<()> {
     shell("iptables -w -A OUTPUT -o lo -p tcp --dport 8080 -j REJECT")?;
     ensure!(fetch(&host, "8080").is_err(), "the rule has no effect");
     daemon.line("rm -f web")?;
+    daemon.stop()
+}
+
+#[test]
+fn input_rules_decide_about_published_ports_that_are_not_exempt() -> anyhow::Result<()> {
+    let host = Host::new("input")?;
+    let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --name web -p 8080:80 --stop-signal KILL IMAGE httpd -f -vv -h /etc")?;
+    daemon.line("run -d --name client --network none --stop-signal KILL IMAGE sleep 999")?;
+    let client = daemon.line("inspect -f {{.State.Pid}} client")?;
+    let client = format!("nsenter --target {client} --net");
+    shell(&format!(
+        "{client} ip link add far up type veth peer name near netns $$
+        {client} ip address add 172.30.7.2/24 dev far
+        ip address add 172.30.7.1/24 dev near; ip link set near up"
+    ))?;
+    let fetch = |port: u16| {
+        shell(&format!(
+            "{client} timeout 2 busybox wget -qO- 172.30.7.1:{port}/hosts"
+        ))
+    };
+    until(10, "the link takes the detour", || {
+        shell("nft list ruleset | grep -q '\"near\" :'")?;
+        fetch(8080).map(drop)
+    })?;
+
+    shell("iptables -w -A INPUT -i near -p tcp -j REJECT")?;
+    ensure!(fetch(8080).is_err(), "a new firewall has no effect");
+    daemon.script("--rm", "timeout 2 wget -qO- 172.30.7.1:8080/hosts")?;
+    shell("iptables -w -I INPUT -s 172.30.7.2 -p tcp --dport 8080 -j ACCEPT")?;
+    daemon.line("restart web")?;
+    let requests = || {
+        anyhow::Ok(
+            daemon
+                .docker(&["logs", "web"])?
+                .err
+                .matches("172.30.7.2")
+                .count(),
+        )
+    };
+    let before = requests()?;
+    until(10, "the container sees the admitted client", || {
+        fetch(8080)?;
+        ensure!(requests()? > before, "the log lacks the address");
+        Ok(())
+    })?;
+    shell("iptables -w -D INPUT 1")?;
+
+    // Release 0.5 leaves no such file.
+    daemon.stop()?;
+    std::fs::remove_file(host.path("a/data/network/exempt-ports.json"))?;
+    let daemon = host.start("a", &[])?;
+    daemon.line("rm -f web")?;
+    daemon.line("run -d --name web -p 8080:80 -p 8081:80 IMAGE httpd -f -h /etc")?;
+    until(10, "the exempt port is open", || fetch(8080).map(drop))?;
+    ensure!(fetch(8081).is_err(), "a new port is exempt");
+    let warnings = daemon.line("info -f {{.Warnings}}")?;
+    ensure!(warnings.contains("--dport 8080 -j ACCEPT"), "{warnings}");
+
+    let program = std::fs::canonicalize(binary())?.display().to_string();
+    shell(&format!(
+        "{program} -H {} system obey-firewall",
+        daemon.socket
+    ))?;
+    ensure!(fetch(8080).is_err(), "the exemption goes on");
+
+    daemon.stop()?;
+    let daemon = host.start("a", &["--ports-bypass-firewall"])?;
+    fetch(8081)?;
+    daemon.line("rm -f web client")?;
     daemon.stop()
 }
 
