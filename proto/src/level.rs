@@ -32,6 +32,8 @@ pub enum Feature {
     Data,
     /// All networks are encrypted by default, and a running cluster switches only after a trial of the tunnels.
     Encryption,
+    /// Nodes report the published ports that bypass their firewalls, and these are a problem.
+    Firewall,
 }
 
 impl Feature {

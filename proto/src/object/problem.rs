@@ -66,6 +66,7 @@ pub enum Kind {
     Standby,
     Unconfirmed,
     Receiver,
+    Firewall,
 }
 
 impl Kind {
@@ -105,6 +106,7 @@ impl Kind {
             Self::Standby => ("standby", "service"),
             Self::Unconfirmed => ("unconfirmed", "cluster"),
             Self::Receiver => ("receiver", "receiver"),
+            Self::Firewall => ("firewall", "node"),
         }
     }
 }

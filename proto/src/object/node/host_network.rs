@@ -63,6 +63,9 @@ pub struct HostNetwork {
     /// `None` outside a trial of the tunnels, and until the node has passed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passed_trial: Option<PassedTrial>,
+    /// The published ports that bypass the host's firewall and their cure, as text for users; empty if there are none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub exemption: String,
 }
 
 /// A fault of the data path between two nodes.

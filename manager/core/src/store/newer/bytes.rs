@@ -123,6 +123,7 @@ fn node() -> Object {
             tunnel_error: "the port is taken".into(),
             passed_trial: Some(PassedTrial::default()),
             proxy_error: "a port is taken".into(),
+            exemption: "a port is open".into(),
             contacted: Some(vec!["10.1.0.0/24".parse().unwrap()]),
             ..HostNetwork::default()
         })),

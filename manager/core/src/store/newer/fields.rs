@@ -86,6 +86,16 @@ impl Restrict for NodeDescription {
     }
 }
 
+impl Restrict for NodeDescription {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Firewall.is_in(level)
+            && let Some(network) = &mut self.host_network
+        {
+            Arc::make_mut(network).exemption.clear();
+        }
+    }
+}
+
 impl Restrict for Service {
     fn restrict(&mut self, level: u32) {
         if !Feature::Data.is_in(level) {

@@ -87,6 +87,7 @@ fn break_cluster(world: &mut World, kind: Kind) {
         Kind::RoutesUnserved => report(world, |host| host.proxy_error = "taken".into()),
         Kind::Encryption => share_key(world),
         Kind::Unencrypted => fail_trial(world),
+        Kind::PortsExempt => report(world, |host| host.exemption = "5432/tcp".into()),
         Kind::NetworkFilling => fill_network(world, 11),
         Kind::NetworkFull => fill_network(world, 15),
         Kind::DataAwaited | Kind::DataLeft | Kind::MoveFailed => break_volume(world, kind),
