@@ -1,6 +1,7 @@
 //! The settings that the previous release lacks, and their treatment at its level.
 
 use super::VOLUME_SHARE;
+use super::routes::ROUTE_FORWARDED_HOST;
 use crate::level::{FIRST_LEVEL, Feature};
 
 /// The feature that a setting needs, and its treatment while the cluster's level lacks that feature.
@@ -28,10 +29,13 @@ pub enum OldLabel {
 
 impl Below {
     /// The settings of this level, by their labels. A test in the manager's core fails if one is missing.
-    const ROWS: &[(&str, Self)] = &[(
-        VOLUME_SHARE,
-        Self::RefusedIfNew(Feature::Data, OldLabel::Renamed),
-    )];
+    const ROWS: &[(&str, Self)] = &[
+        (
+            VOLUME_SHARE,
+            Self::RefusedIfNew(Feature::Data, OldLabel::Renamed),
+        ),
+        (ROUTE_FORWARDED_HOST, Self::Waits(Feature::ForwardedHost)),
+    ];
 
     /// Returns the treatment of the setting with this label.
     pub fn of(label: &str) -> Self {

@@ -17,6 +17,7 @@ pub const ROUTE: &str = "shoal.route";
 pub const ROUTE_ACCESS_LOG: &str = "shoal.route-access-log";
 pub const ROUTE_ENCRYPTION: &str = "shoal.route-encryption";
 pub const ROUTE_FAILURE_SHARE: &str = "shoal.route-failure-share";
+pub const ROUTE_FORWARDED_HOST: &str = "shoal.route-forwarded-host";
 pub const ROUTE_NODES: &str = "shoal.route-nodes";
 pub const ROUTE_PROXY_PROTOCOL: &str = "shoal.route-proxy-protocol";
 pub const ROUTE_SHARED_HOSTS: &str = "shoal.route-shared-hosts";
@@ -123,7 +124,7 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
         },
         Extension {
             label: ROUTE_TRUSTED_PROXIES,
-            help: "Load balancers whose X-Forwarded- headers are believed",
+            help: "Load balancers that are believed about the visitor's address and scheme",
             flag: Flag::Commas("CIDR|none"),
             values: "up to 256 addresses or subnets with commas between them, or none",
             default: "none",
@@ -135,6 +136,20 @@ pub(super) const CLUSTER: Group<ClusterSpec> = Group {
                     .map(|all| spec.routing.trusted_proxies = all)
             },
             reset: |spec| spec.routing.trusted_proxies.clear(),
+        },
+        Extension {
+            label: ROUTE_FORWARDED_HOST,
+            help: "Also believe trusted proxies about the host and the prefix",
+            flag: Flag::Switch,
+            values: "true or false",
+            default: "false",
+            example: "true",
+            is_secret: false,
+            deployer: Allowed::Nothing,
+            set: |spec, text| {
+                boolean::parse(text).map(|is| spec.routing.believes_forwarded_host = is)
+            },
+            reset: |spec| spec.routing.believes_forwarded_host = false,
         },
         Extension {
             label: ROUTE_PROXY_PROTOCOL,

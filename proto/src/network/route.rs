@@ -109,8 +109,11 @@ pub struct RoutingSpec {
     pub nodes: Vec<String>,
     /// Whether requests may cross between nodes in clear.
     pub allows_clear: bool,
-    /// Clients whose `X-Forwarded-` headers are believed.
+    /// Clients that are believed about the visitor's address and scheme.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether trusted proxies are also believed about `X-Forwarded-Host`, `X-Forwarded-Prefix` and `Forwarded`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub believes_forwarded_host: bool,
     /// Clients that must begin each connection with a header of the PROXY protocol.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol: Vec<IpNet>,
@@ -140,6 +143,10 @@ pub struct ProxyRecord {
     pub hop: Option<KeyPair>,
     pub acme_thumbprint: Option<String>,
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether trusted proxies lose `X-Forwarded-Host`, `X-Forwarded-Prefix` and `Forwarded`. Managers below level 6
+    /// never set it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drops_forwarded_host: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol: Vec<IpNet>,
     pub has_access_log: bool,

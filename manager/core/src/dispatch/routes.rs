@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::network::route::{
     CLOSED_PATH, CertificateRecord, Gate, ProxyRecord, Route, RouteRecord,
 };
@@ -47,6 +48,7 @@ fn proxy(store: &Store, node: NodeId) -> Option<Arc<ProxyRecord>> {
         hop: cluster.route_keys.hop.clone(),
         acme_thumbprint: account.map(|account| account.thumbprint.clone()),
         trusted_proxies: spec.trusted_proxies.clone(),
+        drops_forwarded_host: store.allows(Feature::ForwardedHost) && !spec.believes_forwarded_host,
         proxy_protocol: spec.proxy_protocol.clone(),
         has_access_log: spec.has_access_log,
     }))

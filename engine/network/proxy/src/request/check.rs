@@ -45,6 +45,7 @@ pub fn check_request(text: &str, has_tls: bool) -> Option<u16> {
         visitor: CLIENT.parse().ok()?,
         has_tls,
         is_trusted: false,
+        may_name_host: false,
         https_port: 443,
     };
 

@@ -24,6 +24,8 @@ pub(crate) struct Origin {
     pub(crate) has_tls: bool,
     /// Whether the client is a trusted proxy.
     pub(crate) is_trusted: bool,
+    /// Whether the client is also believed about the host and the prefix of the visitor's URL.
+    pub(crate) may_name_host: bool,
     /// The port of this proxy to which redirects to HTTPS lead.
     pub(crate) https_port: u16,
 }

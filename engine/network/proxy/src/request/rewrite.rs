@@ -32,7 +32,7 @@ pub(crate) fn rewrite_request(
 
     let headers = &mut head.headers;
     // First, because `Connection` could name the headers that the proxy adds.
-    remove_hop_by_hop(headers, |name| is_not_for_tasks(name, origin.is_trusted));
+    remove_hop_by_hop(headers, |name| is_not_for_tasks(name, origin));
     join(headers, COOKIE, b"; ", None)?;
     add_forwarded(headers, route, origin, client, &host)?;
     if takes_trailers {
@@ -157,7 +157,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, is_unwanted: impl Fn(&HeaderName) 
     }
 }
 
-fn is_not_for_tasks(name: &HeaderName, is_trusted: bool) -> bool {
+fn is_not_for_tasks(name: &HeaderName, origin: Origin) -> bool {
     // CGI and its heirs read an underscore as a hyphen.
     let begins_with = |start: &str| {
         let hyphenated = name
@@ -169,9 +169,14 @@ fn is_not_for_tasks(name: &HeaderName, is_trusted: bool) -> bool {
     let is_claim = name == "forwarded"
         || begins_with("x-forwarded-")
         || begins_with("x-real-ip") && name.as_str().len() == "x-real-ip".len();
+    // CDNs neither set nor remove these headers, so they may be the visitor's own. Frameworks build links from them.
+    let is_believed = match name.as_str() {
+        "forwarded" | "x-forwarded-host" | "x-forwarded-prefix" => origin.may_name_host,
+        other => origin.is_trusted && !other.contains('_'),
+    };
 
     // The proxy answers `Expect` itself. CGI would turn `Proxy` into the variable `HTTP_PROXY`.
-    name == EXPECT || name == "proxy" || is_claim && (!is_trusted || name.as_str().contains('_'))
+    name == EXPECT || name == "proxy" || is_claim && !is_believed
 }
 
 /// Only the headers of trusted proxies are still there.

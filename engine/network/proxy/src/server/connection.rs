@@ -75,6 +75,7 @@ impl Connection {
             },
             has_tls: self.has_tls,
             is_trusted,
+            may_name_host: is_trusted && !settings.drops_forwarded_host,
             https_port: self.server.https_port.load(Relaxed),
         }
     }

@@ -25,6 +25,7 @@ fn origin(has_tls: bool, is_trusted: bool) -> Origin {
         .into(),
         has_tls,
         is_trusted,
+        may_name_host: is_trusted,
         https_port: 443,
     }
 }
@@ -156,10 +157,14 @@ fn http_is_redirected_except_for_challenges_and_plain_routes() {
 }
 
 fn rewritten(request: &str, is_trusted: bool) -> String {
+    rewritten_for(request, origin(false, is_trusted))
+}
+
+fn rewritten_for(request: &str, origin: Origin) -> String {
     let mut head = head(request);
     let route = &parse_routes("a.test/api:1,strip-prefix").unwrap()[0];
     let client = "192.0.2.1".parse().unwrap();
-    rewrite_request(&mut head, route, origin(false, is_trusted), &client, false).unwrap();
+    rewrite_request(&mut head, route, origin, &client, false).unwrap();
     let line =
         |(name, value): (_, &http::HeaderValue)| format!("{name}: {}", value.to_str().unwrap());
     let mut lines = Vec::from_iter(head.headers.iter().map(line));
@@ -183,6 +188,22 @@ fn only_trusted_proxies_are_believed() {
          x-forwarded-host: a.test:80|x-forwarded-prefix: /outer/api|x-forwarded-proto: https|\
          x-real-ip: 10.0.0.2"
     );
+}
+
+#[test]
+fn a_trusted_proxy_names_the_host_only_on_request() {
+    let request = "GET /api|host: a.test|x-forwarded-for: 10.0.0.2|x-forwarded-proto: https|\
+                   x-forwarded-host: b.test|x-forwarded-prefix: /outer|forwarded: host=b.test";
+    let cdn = Origin {
+        may_name_host: false,
+        ..origin(false, true)
+    };
+    assert_eq!(
+        rewritten_for(request, cdn),
+        "/|host: a.test|x-forwarded-for: 10.0.0.2, 192.0.2.1|x-forwarded-host: a.test|\
+         x-forwarded-prefix: /api|x-forwarded-proto: https|x-real-ip: 10.0.0.2"
+    );
+    assert!(rewritten(request, true).contains("|x-forwarded-host: b.test|"));
 }
 
 #[test]

@@ -77,6 +77,7 @@ fn cluster() -> Object {
         nodes: vec!["node.role==worker".into()],
         allows_clear: true,
         trusted_proxies: vec!["10.1.0.0/16".parse().unwrap()],
+        believes_forwarded_host: true,
         proxy_protocol: vec!["10.2.0.0/16".parse().unwrap()],
         has_access_log: true,
         shared_hosts: vec!["a.test".into()],
