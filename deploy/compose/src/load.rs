@@ -76,6 +76,9 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project> {
         project.warnings.extend(warnings);
     }
     project.forget_disabled_dependencies();
+    project.secret_files = (project.secrets.iter())
+        .filter_map(|(key, secret)| Some((key.clone(), secret.file.clone()?)))
+        .collect();
     if project.is_interpolated && !options.skips(Skip::Pruning) {
         project.prune();
     }

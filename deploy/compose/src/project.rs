@@ -31,6 +31,8 @@ pub struct Project {
     pub networks: BTreeMap<String, Network>,
     pub volumes: BTreeMap<String, Volume>,
     pub secrets: BTreeMap<String, FileObject>,
+    /// The files of all declared secrets, also of those that [`Project::prune`] has removed.
+    pub secret_files: BTreeMap<String, PathBuf>,
     pub configs: BTreeMap<String, FileObject>,
     /// Every use of a variable in the Compose files.
     pub variables: Vec<VariableUse>,

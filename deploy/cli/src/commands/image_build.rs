@@ -79,7 +79,7 @@ impl BuildArgs {
             Some(_) => Vec::new(),
             None => outputs::exports(&self)?,
         };
-        let inputs = self.inputs(member.as_ref().and_then(|member| member.dockerfile))?;
+        let inputs = self.inputs(member.as_ref())?;
         let caches = Caches::open(&self.cache_from, &self.cache_to)?;
         let secrets = Secrets::new(match &member {
             Some(member) => member.secrets.clone(),
@@ -146,13 +146,16 @@ impl BuildArgs {
         }
     }
 
-    /// Finds the files of the build. `dockerfile` is a text that replaces the Dockerfile.
-    fn inputs(&self, dockerfile: Option<&str>) -> anyhow::Result<Inputs> {
-        let mut inputs = match dockerfile {
+    /// Finds the files of the build.
+    fn inputs(&self, member: Option<&Member<'_>>) -> anyhow::Result<Inputs> {
+        let mut inputs = match member.and_then(|member| member.dockerfile) {
             Some(text) => Inputs::open(&self.context, Some("-"), Cursor::new(text.to_owned()))?,
             None => Inputs::open(&self.context, self.file.as_deref(), std::io::stdin())?,
         };
         inputs.add_named(&self.build_context)?;
+        if let Some(member) = member {
+            inputs.withhold(member.secret_files);
+        }
         Ok(inputs)
     }
 

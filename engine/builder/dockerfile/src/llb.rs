@@ -154,6 +154,16 @@ impl Graph {
         }
     }
 
+    /// Returns the name of the client's folder that a step transfers; `None` for other steps.
+    pub(crate) fn folder_of(&self, source: StepId) -> Option<&str> {
+        if let Some(Node::Step(step)) = self.nodes.get(source.0)
+            && let pb::op::Op::Source(operation) = &step.operation
+        {
+            return operation.identifier.strip_prefix("local://");
+        }
+        None
+    }
+
     pub(crate) fn add_capability(&mut self, step: StepId, name: &'static str) {
         if let Some(Node::Step(step)) = self.nodes.get_mut(step.0) {
             step.capabilities.push(name);

@@ -38,6 +38,8 @@ const READERS: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     Folder(PathBuf),
+    /// A folder without these paths below it, whatever the daemon asks for.
+    FolderWithout(PathBuf, Vec<String>),
     /// Contents by names, such as a Dockerfile from standard input.
     Memory(BTreeMap<String, Bytes>),
 }
@@ -210,11 +212,9 @@ impl Description {
 
     fn try_send(&self, source: Source, lists: &Lists) -> Result<(), Stop> {
         match source {
-            Source::Folder(root) => {
-                let selection = Selection::new(&root, lists)?;
-                walk::walk(&root, &selection, &mut |stat, path| {
-                    self.describe(stat, path.map(Content::File))
-                })?;
+            Source::Folder(root) => self.describe_folder(&root, &Selection::new(&root, lists)?)?,
+            Source::FolderWithout(root, withheld) => {
+                self.describe_folder(&root, &Selection::new(&root, lists)?.without(withheld))?;
             }
             Source::Memory(files) => {
                 for (name, content) in files {
@@ -229,6 +229,12 @@ impl Description {
             }
         }
         self.put(packet(PacketType::PacketStat, 0))
+    }
+
+    fn describe_folder(&self, root: &Path, selection: &Selection) -> Result<(), Stop> {
+        walk::walk(root, selection, &mut |stat, path| {
+            self.describe(stat, path.map(Content::File))
+        })
     }
 
     fn describe(&self, stat: Stat, content: Option<Content>) -> Result<(), Stop> {

@@ -1,6 +1,6 @@
 //! Finds the build context, the Dockerfile and the named contexts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 
@@ -151,7 +151,9 @@ impl Inputs {
     /// Returns options that name the git repository of the build context.
     pub(super) async fn origin(&self) -> Options {
         let folder = |name| match self.folders.get(name) {
-            Some(Source::Folder(path)) => Some((name, path.as_path())),
+            Some(Source::Folder(path) | Source::FolderWithout(path, _)) => {
+                Some((name, path.as_path()))
+            }
             _ => None,
         };
         let folders: Vec<_> = [CONTEXT, DOCKERFILE]
@@ -187,6 +189,27 @@ impl Inputs {
             self.set("frontend.caps", "moby.buildkit.frontend.contexts+forward");
         }
         Ok(())
+    }
+
+    /// Leaves the files of secrets out of all contexts. The options only let the frontend explain a failed `COPY`.
+    pub(super) fn withhold(&mut self, secret_files: &BTreeMap<String, PathBuf>) {
+        let contexts = self.folders.iter_mut();
+        for (name, source) in contexts.filter(|(name, _)| *name != DOCKERFILE) {
+            let Source::Folder(root) = &*source else {
+                continue;
+            };
+            let mut withheld = Vec::new();
+            for (key, file) in secret_files {
+                for path in paths_below(root, file) {
+                    self.options
+                        .insert(format!("secret-file:{name}:{path}"), key.clone());
+                    withheld.push(path);
+                }
+            }
+            if !withheld.is_empty() {
+                *source = Source::FolderWithout(root.clone(), withheld);
+            }
+        }
     }
 
     /// Opens `FOLDER[:TAG][@DIGEST]`. Returns the place for the daemon.
@@ -230,6 +253,26 @@ fn stream(mut source: impl Read + Send + 'static) -> Box<dyn AsyncRead + Send + 
     });
     let parts = futures::stream::poll_fn(move |context| received.poll_recv(context));
     Box::new(StreamReader::new(parts))
+}
+
+/// Returns the paths of a file relative to `root`: its own, and that of its target if it is a link. A file that does
+/// not exist or lies elsewhere has none.
+fn paths_below(root: &Path, file: &Path) -> BTreeSet<String> {
+    let own = || Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
+    let (Ok(root), Ok(target)) = (root.canonicalize(), file.canonicalize()) else {
+        return BTreeSet::new();
+    };
+
+    let relative = |path: PathBuf| {
+        Some(
+            path.strip_prefix(&root)
+                .ok()?
+                .to_string_lossy()
+                .into_owned(),
+        )
+    };
+    let paths = own().into_iter().chain([target]).filter_map(relative);
+    paths.filter(|path| !path.is_empty()).collect()
 }
 
 fn is_remote(place: &str) -> bool {
@@ -298,6 +341,28 @@ mod tests {
             inputs.folders["dockerfile"],
             Source::Folder("deploy".into())
         );
+    }
+
+    #[test]
+    fn secrets_are_withheld_from_the_contexts_that_have_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("web");
+        std::fs::create_dir(&root).unwrap();
+        std::fs::write(root.join("key.1"), "a").unwrap();
+        std::os::unix::fs::symlink("key.1", root.join("key")).unwrap();
+        std::fs::write(folder.path().join("outside"), "b").unwrap();
+
+        let mut inputs = open(root.to_str().unwrap(), None, b"").unwrap();
+        inputs.withhold(&BTreeMap::from([
+            ("linked".to_owned(), root.join("../web/key")),
+            ("other".to_owned(), folder.path().join("outside")),
+        ]));
+        let withheld = vec!["key".to_owned(), "key.1".to_owned()];
+        assert_eq!(
+            inputs.folders["context"],
+            Source::FolderWithout(root, withheld)
+        );
+        assert_eq!(inputs.options["secret-file:context:key.1"], "linked");
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! The build of one service of a Compose project.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use shoal_build_client::StatusResponse;
@@ -79,6 +79,8 @@ pub(super) struct Member<'a> {
     /// The text of `dockerfile_inline`.
     pub(super) dockerfile: Option<&'a str>,
     pub(super) secrets: BTreeMap<String, Secret>,
+    /// The files that the project declares as secrets, by their keys.
+    pub(super) secret_files: &'a BTreeMap<String, PathBuf>,
 }
 
 impl Member<'_> {
@@ -141,6 +143,7 @@ impl<'a> ServiceBuild<'a> {
             display,
             dockerfile: self.build.dockerfile_inline.as_deref(),
             secrets: self.secrets()?,
+            secret_files: &self.project.secret_files,
         };
         Box::pin(self.flags(options).run_as(context, Some(member))).await
     }
@@ -323,6 +326,14 @@ secrets:
         };
         assert!(flags("web", &local).platform.is_empty());
         assert_eq!(flags("web", &Options::default()).platform.len(), 2);
+    }
+
+    #[test]
+    fn the_file_of_an_unused_secret_stays_known() {
+        let text = "services: {web: {build: .}}\nsecrets: {key: {file: key.txt}}";
+        let mut project = Project::from_text("shop", text).unwrap();
+        project.prune();
+        assert_eq!(project.secret_files["key"], Path::new("/shop/key.txt"));
     }
 
     #[test]

@@ -144,6 +144,7 @@ impl Converter<'_> {
                 if request.copy.checksum.is_some() {
                     return Err(Error::new("checksum requires HTTP(S) or Git sources"));
                 }
+                self.check_secret(request, files, text)?;
                 if source.is_none() {
                     self.check_ignored(request, text)?;
                 }
@@ -171,6 +172,27 @@ impl Converter<'_> {
             step.copy(Some(document), action);
         }
         Ok(())
+    }
+
+    /// Refuses a source that the client withholds. It names each with the option `secret-file:FOLDER:PATH`.
+    fn check_secret(&self, request: &Request, files: Files, source: &str) -> Result<(), Error> {
+        let Some(folder) = files.and_then(|files| self.graph.folder_of(files.step)) else {
+            return Ok(());
+        };
+        let path = path::clean(source);
+        let options = &self.source.request.options;
+        let secret = std::path::Path::new(path.trim_start_matches('/'))
+            .ancestors()
+            .find_map(|path| options.get(&format!("secret-file:{folder}:{}", path.display())));
+        let Some(secret) = secret else {
+            return Ok(());
+        };
+
+        let instruction = if request.is_add { "ADD" } else { "COPY" };
+        Err(Error::new(format!(
+            "{instruction} {source}: not in the build context, because the project declares it as the secret \
+             {secret}; read it from /run/secrets, in a build with RUN --mount=type=secret"
+        )))
     }
 
     /// Refuses a source that the ignore file has taken out of the build context.

@@ -17,6 +17,8 @@ pub(super) struct Selection {
     /// `None` selects everything that is not excluded.
     include: Option<Include>,
     exclude: Ignore,
+    /// Paths, not patterns. No exception brings them back.
+    withheld: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -43,13 +45,20 @@ impl Selection {
                 })
             },
             exclude: parse(&lists.exclude)?,
+            withheld: Vec::new(),
         })
+    }
+
+    pub(super) fn without(self, withheld: Vec<String>) -> Self {
+        Self { withheld, ..self }
     }
 
     /// Returns whether the daemon gets the file.
     pub(super) fn has(&self, path: &str) -> bool {
         let include = self.include.as_ref();
-        include.is_none_or(|include| include.patterns.hides(path)) && !self.exclude.hides(path)
+        include.is_none_or(|include| include.patterns.hides(path))
+            && !self.exclude.hides(path)
+            && !self.withholds(path)
     }
 
     /// Returns whether the daemon may get files below a folder.
@@ -60,7 +69,13 @@ impl Selection {
                 || beginnings
                     .any(|beginning| is_below(beginning, folder) || is_below(folder, beginning))
         };
-        self.include.as_ref().is_none_or(may_include) && self.exclude.hidden_by(folder).is_none()
+        self.include.as_ref().is_none_or(may_include)
+            && self.exclude.hidden_by(folder).is_none()
+            && !self.withholds(folder)
+    }
+
+    fn withholds(&self, path: &str) -> bool {
+        self.withheld.iter().any(|one| is_below(path, one))
     }
 }
 

@@ -190,3 +190,11 @@ async fn long_lists_of_patterns_are_accepted() {
     let received = receive(Source::Folder(folder.path().to_owned()), &patterns, || {}).await;
     assert_eq!(received.unwrap().paths(), ["a"]);
 }
+
+#[tokio::test]
+async fn no_pattern_brings_a_withheld_file_back() {
+    let folder = folder(&[("key", b"1"), ("key.pub", b"2")]);
+    let source = Source::FolderWithout(folder.path().to_owned(), vec!["key".to_owned()]);
+    let received = receive(source, &[("exclude-patterns", "!key")], || {}).await;
+    assert_eq!(received.unwrap().paths(), ["key.pub"]);
+}

@@ -63,6 +63,19 @@ fn an_unknown_target_names_the_stages() {
 }
 
 #[test]
+fn a_source_that_is_a_secret_is_refused_with_that_reason() {
+    let options = [("secret-file:context:keys/db", "password")];
+    for source in ["keys/db", "./keys/db", "/keys/db/part"] {
+        let error = fails(&format!("FROM base\nCOPY {source} /\n"), &options);
+        assert!(error.message.contains("the secret password"), "{source}");
+    }
+    for source in [".", "keys", "keys/*", "keys/db.pub", "--from=base keys/db"] {
+        let text = format!("FROM base\nCOPY {source} /\n");
+        assert!(run(request(&text, &options), &host()).is_ok(), "{source}");
+    }
+}
+
+#[test]
 fn a_source_that_the_ignore_file_excludes_is_named_with_the_line() {
     let with = |source: &str, ignore: &str| {
         let text = format!("FROM base\nCOPY {source} /\n");
