@@ -1,8 +1,9 @@
 //! The routes of `shoal doctor`. They gather facts, and leave the judgement to the crate `shoal-doctor`.
 
 mod facts;
+mod outside;
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use shoal_doctor::Report;
-use shoal_doctor::cluster::{Answer, FailedDial, Offset, Outcome, plan_dials};
+use shoal_doctor::cluster::{Answer, FailedDial, Offset, Outcome, plan_dials, plan_own_dials};
 use shoal_doctor::host::Memory;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
@@ -70,14 +71,22 @@ async fn of_cluster(context: &Context, manager: &ManagerHandle) -> Result<Report
     };
     let mut cluster = off_thread(move || view.cluster()).await?;
 
+    let own = plan_own_dials(&cluster);
+    if !own.is_empty() {
+        match outside::dial(&own).await {
+            Ok(failed) => cluster.record_dials(&own, &failed),
+            Err(error) => cluster.dial_error = Some(error.to_string()),
+        }
+    }
+
     let mut outcomes = stream::iter(plan_dials(&cluster))
-        .map(|(id, targets)| async move { (id, ask(context, manager, id, targets).await) })
+        .map(|(id, targets)| async move {
+            let outcome = ask(context, manager, id, targets.clone()).await;
+            (id, targets, outcome)
+        })
         .buffer_unordered(remote::FAN_OUT);
-    while let Some((id, outcome)) = outcomes.next().await {
-        cluster
-            .nodes
-            .entry(id)
-            .and_modify(|node| node.outcome = outcome);
+    while let Some((id, targets, outcome)) = outcomes.next().await {
+        cluster.record(id, &targets, outcome);
     }
 
     off_thread(move || cluster.check()).await
@@ -145,7 +154,14 @@ async fn memory(engine: &Engine) -> Result<Memory, Failure> {
 }
 
 async fn dial(addr: SocketAddr) -> Option<FailedDial> {
-    let is_refused = match timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await {
+    failure(addr, TcpStream::connect(addr)).await
+}
+
+async fn failure(
+    addr: SocketAddr,
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+) -> Option<FailedDial> {
+    let is_refused = match timeout(DIAL_TIMEOUT, connecting).await {
         Ok(connected) => connected.err()?.kind() == ErrorKind::ConnectionRefused,
         Err(_) => false,
     };

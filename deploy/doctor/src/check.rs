@@ -139,6 +139,10 @@ checks! {
         "a cluster should have three, five or seven managers";
     PORT_BLOCKED = "port-blocked", Error,
         "a port between nodes is blocked, on the node or by a firewall on the way";
+    ROUTES_CLOSED = "routes-closed", Warning,
+        "no node admits visitors to the routes";
+    PORTS_NOT_CHECKED = "ports-not-checked", Note,
+        "the only node could not dial its own ports from outside";
     ADDRESS_FAMILY = "address-family", Error,
         "overlay traffic is lost between IPv4 and IPv6: join the node again with an IPv4 address";
     PATH_MTU = "path-mtu", Error,

@@ -9,6 +9,7 @@ mod managers;
 mod memory;
 mod passwords;
 mod paths;
+mod reach;
 mod services;
 mod stack_file;
 #[cfg(test)]
@@ -29,7 +30,7 @@ pub use self::backup_passwords::PasswordFault;
 pub use self::boot::Boot;
 pub use self::clocks::Offset;
 pub use self::crowding::Crowded;
-pub use self::paths::plan_dials;
+pub use self::reach::{MAX_SERVICE_PORTS, plan_dials, plan_own_dials};
 use crate::certificate::Validity;
 use crate::check::NODE_NOT_CHECKED;
 use crate::finding::{Finding, Object, Report, Scope};
@@ -56,6 +57,10 @@ pub struct Cluster {
     pub backup_passwords: BTreeMap<String, PasswordFault>,
     /// The faults that the manager has found in its store.
     pub troubles: Vec<Finding>,
+    /// Whether all dials of an address have succeeded.
+    pub reached: BTreeMap<SocketAddr, bool>,
+    /// The reason why a lone node could not dial its own ports.
+    pub dial_error: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -74,6 +79,10 @@ pub struct Node {
     pub memory_bytes: u64,
     /// The sum of the memory reservations of the node's tasks.
     pub reserved_bytes: u64,
+    /// Whether the node listens for the visitors of routes.
+    pub serves_routes: bool,
+    /// The names of the services that publish TCP ports on the node, by port.
+    pub published: BTreeMap<u16, String>,
     pub outcome: Outcome,
 }
 
@@ -123,6 +132,10 @@ impl Node {
         }
     }
 
+    const fn is_silent(&self) -> bool {
+        matches!(self.outcome, Outcome::Silent(_))
+    }
+
     fn own_findings(&self) -> Vec<Finding> {
         let object = self.object();
         let reason = match &self.outcome {
@@ -141,6 +154,7 @@ impl Cluster {
         findings.extend(boot::check(self));
         findings.extend(clocks::check(self));
         findings.extend(paths::check(self));
+        findings.extend(reach::check(self));
         findings.extend(services::check(self));
         findings.extend(memory::check(self));
         findings.extend(self.crowded.iter().map(crowding::check));
@@ -153,7 +167,10 @@ impl Cluster {
         findings.extend(self.troubles.iter().filter(is_new).cloned());
 
         let names = BTreeSet::from_iter(self.answers().map(|(node, _)| node.name.clone()));
-        Report::new(Scope::Cluster, Vec::from_iter(names), findings)
+        Report {
+            ports: reach::ports(self),
+            ..Report::new(Scope::Cluster, Vec::from_iter(names), findings)
+        }
     }
 
     fn answers(&self) -> impl Iterator<Item = (&Node, &Answer)> {

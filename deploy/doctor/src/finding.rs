@@ -88,6 +88,20 @@ pub struct Report {
     pub nodes: Vec<String>,
     /// Sorted by falling severity, then by check and object.
     pub findings: Vec<Finding>,
+    /// The dialled TCP ports, by number. A closed one may be closed on purpose, so it is no finding.
+    #[serde(default)]
+    pub ports: Vec<Port>,
+}
+
+/// A TCP port, and the names of the nodes on which it was dialled from outside.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Port {
+    pub number: u16,
+    /// `cluster`, `routes` or `service NAME`.
+    pub owner: String,
+    pub open: Vec<String>,
+    pub closed: Vec<String>,
 }
 
 impl Report {
@@ -99,6 +113,7 @@ impl Report {
             scope,
             nodes,
             findings,
+            ports: Vec::new(),
         }
     }
 }

@@ -10,6 +10,7 @@
 //! - A fact that cannot be gathered is a finding, too, so that silence always means health.
 
 pub mod alone;
+mod blocked;
 mod certificate;
 mod check;
 pub mod cluster;
@@ -19,4 +20,4 @@ pub mod host;
 mod shell;
 
 pub use certificate::Validity;
-pub use finding::{Finding, Object, Report, Scope, Severity};
+pub use finding::{Finding, Object, Port, Report, Scope, Severity};

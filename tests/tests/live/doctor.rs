@@ -161,6 +161,42 @@ fn blocked_ports_and_a_narrow_path_are_measured_and_cured() -> anyhow::Result<()
 }
 
 #[test]
+fn a_lone_node_finds_its_closed_routes_and_the_cure_opens_no_service() -> anyhow::Result<()> {
+    let lab = Lab::up("doctor-lone", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let create = format!(
+        "service create -d --no-resolve-image --name web --init --route shop.test:80 -p 8080:80 \
+         {NAME} httpd -f -p 80"
+    );
+    lab.own_cli("m1", &create)?.ok()?;
+
+    let await_open = |expected: &[u16]| {
+        until(60, "the doctor reaches the expected ports", || {
+            let report: Value = serde_json::from_str(&lab.own_cli("m1", DOCTOR)?.out)?;
+            let ports = report["Ports"].as_array().into_iter().flatten();
+            let open = ports.filter(|port| port["Open"] == json!(["m1"]));
+            let numbers = Vec::from_iter(open.map(|port| &port["Number"]));
+            ensure!(json!(numbers) == json!(expected), "{report:#}");
+            Ok(())
+        })
+    };
+    let closed_routes = || -> anyhow::Result<Vec<Value>> {
+        let mut found = findings(&lab.own_cli("m1", DOCTOR)?.out)?;
+        found.retain(|one| one["Check"] == "routes-closed");
+        Ok(found)
+    };
+    await_open(&[80, 443, 2377, 7946, 8080])?;
+
+    let reject = "iptables -A INPUT ! -i lo -p tcp -m multiport --dports 80,443,8080 -j REJECT";
+    shell(&lab, "m1", reject)?;
+    await_open(&[2377, 7946])?;
+    cure(&lab, &closed_routes()?)?;
+    await_open(&[80, 443, 2377, 7946])?;
+    ensure!(closed_routes()?.is_empty());
+    lab.down()
+}
+
+#[test]
 fn without_a_daemon_all_obstacles_are_named_and_nothing_is_written() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let path = |name: &str| format!("{}/{name}", folder.path().display());

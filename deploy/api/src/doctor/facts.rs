@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::cluster::{
-    Boot, Cluster, Crowded, Manager, Node, Outcome, Overlay, PasswordFault, Service,
+    Boot, Cluster, Crowded, MAX_SERVICE_PORTS, Manager, Node, Outcome, Overlay, PasswordFault,
+    Service,
 };
 use shoal_doctor::{Finding, Object, Severity, Validity};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
-use shoal_manager_core::network::encryption;
+use shoal_manager_core::network::{encryption, routes};
 use shoal_manager_core::report::{boot, doctor, trouble};
 use shoal_manager_core::services::crowding::Crowding;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::NodeId;
-use shoal_proto::object;
+use shoal_proto::object::{self, TaskState};
+use shoal_proto::spec::{Protocol, PublishMode};
 use shoal_proto::time::Timestamp;
 
 /// The cluster as one manager sees it.
@@ -116,8 +118,43 @@ impl View {
                 .map_or(0, |own| own.resources.memory_bytes.unsigned_abs()),
             reserved_bytes: (self.store.node_usage(node.id))
                 .map_or(0, |usage| usage.memory_bytes.unsigned_abs()),
+            serves_routes: self.serves_routes(node),
+            published: self.published(node.id),
             outcome: self.prospect(node),
         }
+    }
+
+    /// A proxy that fails is a problem of its own, and another program may have its ports.
+    fn serves_routes(&self, node: &object::Node) -> bool {
+        let description = node.description.as_ref();
+        let network = description.and_then(|one| one.host_network.as_ref());
+        self.store.has_routes()
+            && routes::serves(&self.store, node)
+            && network.is_none_or(|one| one.proxy_error.is_empty())
+    }
+
+    fn published(&self, node: NodeId) -> BTreeMap<u16, String> {
+        let mut ports = Vec::new();
+        for service in self.store.services() {
+            let all = service.endpoint.ports.iter();
+            let of_mesh = all.filter(|port| port.mode == PublishMode::Ingress);
+            ports.extend(of_mesh.map(|port| (port, service)));
+        }
+        for task in self.store.tasks_of_node(node) {
+            if task.status.state == TaskState::Running
+                && let Some(service) = self.store.service(task.service_id)
+            {
+                ports.extend(task.status.ports.iter().map(|port| (port, service)));
+            }
+        }
+
+        ports.retain(|(port, _)| port.protocol == Protocol::Tcp && port.published != 0);
+        ports.sort_by_key(|(port, _)| port.published);
+        ports.truncate(MAX_SERVICE_PORTS);
+        ports
+            .into_iter()
+            .map(|(port, service)| (port.published, service.spec.name.clone()))
+            .collect()
     }
 
     fn prospect(&self, node: &object::Node) -> Outcome {

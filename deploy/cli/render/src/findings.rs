@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_doctor::{Finding, Report, Scope, Severity};
+use shoal_doctor::{Finding, Port, Report, Scope, Severity};
 
 use crate::human::{capitalized, printable, some_of};
 
@@ -17,6 +17,11 @@ pub fn render(report: &Report, most: usize) -> String {
             .chunk_by(|one, other| one.check == other.check),
     );
     let mut lines = Vec::from_iter(groups.iter().flat_map(|group| group_lines(group, most)));
+    if !report.ports.is_empty() {
+        lines.push("TCP ports, dialled from outside each node:".to_owned());
+        lines.extend(report.ports.iter().map(|port| port_line(port, most)));
+        lines.push(String::new());
+    }
 
     let scope = match report.scope {
         Scope::Machine => format!(
@@ -37,6 +42,17 @@ pub fn describe(findings: &[Finding]) -> String {
     let groups = findings.chunk_by(|one, other| one.check == other.check);
     let lines = groups.flat_map(|group| group_lines(group, SHOWN_PER_GROUP));
     Vec::from_iter(lines.map(|line| printable(&line))).join("\n")
+}
+
+fn port_line(port: &Port, most: usize) -> String {
+    let mut parts = Vec::new();
+    for (state, names) in [("open", &port.open), ("closed", &port.closed)] {
+        if !names.is_empty() {
+            let shown = some_of(names.iter().take(most).cloned(), names.len() as u64);
+            parts.push(format!("{state} on {shown}"));
+        }
+    }
+    format!("  {} ({}): {}", port.number, port.owner, parts.join("; "))
 }
 
 fn count(groups: &[&[Finding]], severity: Severity) -> String {
@@ -122,6 +138,18 @@ mod tests {
     use shoal_doctor::Object;
 
     use super::*;
+
+    #[test]
+    fn a_port_names_the_nodes_on_which_it_is_open_and_closed() {
+        let port = Port {
+            number: 5432,
+            owner: "service db".to_owned(),
+            open: vec!["m".to_owned()],
+            closed: vec!["w".to_owned(); 3],
+        };
+        let expected = "  5432 (service db): open on m; closed on w, w and 1 more";
+        assert_eq!(port_line(&port, 2), expected);
+    }
 
     #[test]
     fn equal_findings_are_grouped_and_names_stay_text() {

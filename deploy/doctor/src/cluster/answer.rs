@@ -1,5 +1,6 @@
 //! The answer of a node that has checked its host.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use shoal_proto::time::Timestamp;
 
 use crate::check::MANAGER_UNREACHABLE;
 use crate::finding::{Finding, Object, Report, Scope};
-use crate::firewall::{Firewall, allow};
+use crate::firewall::{Firewall, Opening};
 use crate::host::{Host, Memory};
 use crate::shell::START;
 
@@ -59,8 +60,13 @@ impl Answer {
     pub fn into_report(mut self, own_addr: Option<IpAddr>) -> Report {
         for dial in self.failed_dials {
             let manager = Object::node(&dial.addr.ip().to_string());
+            let opening = own_addr.map(|addr| Opening {
+                nodes: BTreeSet::from([addr]),
+                tcp: BTreeSet::from([dial.addr.port()]),
+                ..Opening::default()
+            });
             self.findings
-                .push(dial.of_absent_manager(&manager, own_addr, &self.firewalls));
+                .push(dial.of_absent_manager(&manager, opening, &self.firewalls));
         }
         Report::new(Scope::Node, vec![self.name], self.findings)
     }
@@ -81,14 +87,11 @@ impl FailedDial {
     pub(super) fn of_absent_manager(
         self,
         manager: &Object,
-        sender: Option<IpAddr>,
+        opening: Option<Opening>,
         firewalls: &[Firewall],
     ) -> Finding {
-        let (state, cure) = match sender.filter(|_| !self.is_refused) {
-            Some(sender) => (
-                "is blocked or switched off",
-                allow(firewalls, sender, "tcp", self.addr.port()),
-            ),
+        let (state, cure) = match opening.filter(|_| !self.is_refused) {
+            Some(opening) => ("is blocked or switched off", opening.command(firewalls)),
             None => (
                 "refuses connections: the daemon is stopped or locked",
                 START.to_owned(),

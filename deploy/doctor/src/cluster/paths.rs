@@ -9,13 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use shoal_proto::id::NodeId;
 use shoal_proto::object::host_network::{IMAGE_PORT, PathFault};
+use shoal_proto::spec::Protocol;
 
-use super::{Cluster, Node, Outcome, Overlay};
-use crate::check::{
-    ADDRESS_FAMILY, ADDRESS_TAKEN, PATH_MTU, PATH_NOT_CHECKED, PLAIN_OVERLAY, PORT_BLOCKED,
-};
+use super::{Cluster, Node, Overlay};
+use crate::blocked::Blocked;
+use crate::check::{ADDRESS_FAMILY, ADDRESS_TAKEN, PATH_MTU, PATH_NOT_CHECKED, PLAIN_OVERLAY};
 use crate::finding::{Finding, Object};
-use crate::firewall::allow;
 use crate::shell::stop_holder;
 
 /// A published port makes all nodes join the routing mesh, even if its service has no task.
@@ -24,39 +23,10 @@ const START_PROBES: &str = "shoal service create --detach --name path-probe --re
 const JOIN_AGAIN: &str =
     "shoal swarm leave && shoal swarm join --data-path-addr ADDRESS --token TOKEN MANAGER";
 
-/// Returns the nodes to ask, each with the addresses that it has to dial: those of the other managers, and the
-/// image port of the next node in a ring. So every port is tried, at a cost that is linear in the nodes.
-pub fn plan_dials(cluster: &Cluster) -> Vec<(NodeId, Vec<SocketAddr>)> {
-    let nodes = || cluster.nodes.iter();
-    let asked =
-        Vec::from_iter(nodes().filter(|(_, node)| matches!(node.outcome, Outcome::Pending)));
-    let mut managers = Vec::from_iter(nodes().filter_map(|(id, node)| Some((id, node.manager?))));
-    // Each node would wait in vain for a manager that is known to be away.
-    managers.retain(|(id, _)| !cluster.has_leader || !is_silent(&cluster.nodes[*id]));
-
-    let mut plan = Vec::new();
-    for (&(id, _), &(next_id, next)) in asked.iter().zip(asked.iter().cycle().skip(1)) {
-        let images = next
-            .addr
-            .map(|addr| (next_id, SocketAddr::new(addr, IMAGE_PORT)));
-        let targets = managers
-            .iter()
-            .map(|(id, manager)| (*id, manager.addr))
-            .chain(images);
-        let others = targets.filter(|(target, _)| *target != id);
-        plan.push((*id, others.map(|(_, addr)| addr).collect()));
-    }
-    plan
-}
-
-const fn is_silent(node: &Node) -> bool {
-    matches!(node.outcome, Outcome::Silent(_))
-}
-
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let faults = faults(cluster);
-    let mut findings = check_dials(cluster);
-    findings.extend(faults.iter().filter_map(check_blocked));
+    let mut findings = check_ports(cluster, &faults);
+    findings.extend(faults.iter().filter_map(check_family));
     findings.extend(check_mtu(cluster, &faults));
     findings.extend(check_coverage(cluster));
     findings.extend(shared(cluster).filter_map(|overlay| check_encryption(cluster, overlay)));
@@ -71,7 +41,9 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-fn check_dials(cluster: &Cluster) -> Vec<Finding> {
+/// Returns one finding for each node with blocked ports. Both ends report a blocked UDP path, because a probe needs
+/// both directions.
+fn check_ports(cluster: &Cluster, faults: &[Fault<'_>]) -> Vec<Finding> {
     let mut owners = BTreeMap::new();
     for node in cluster.nodes.values() {
         owners.extend(node.manager.map(|manager| (manager.addr, node)));
@@ -84,15 +56,33 @@ fn check_dials(cluster: &Cluster) -> Vec<Finding> {
     }
 
     let mut findings = Vec::new();
+    let mut blocked = BTreeMap::<&str, Blocked>::new();
     for (sender, answer) in cluster.answers() {
         for dial in &answer.failed_dials {
-            let Some((owner, source)) = owners.get(&dial.addr).zip(sender.addr) else {
+            let Some(&owner) = owners.get(&dial.addr) else {
                 continue;
             };
-            findings.push(match is_silent(owner) {
-                true => dial.of_absent_manager(&owner.object(), Some(source), &answer.firewalls),
-                false => blocked(owner, (sender, source), "tcp", dial.addr.port()),
-            });
+            if owner.is_silent() {
+                let opening = Some(cluster.opening(owner));
+                findings.push(dial.of_absent_manager(&owner.object(), opening, &answer.firewalls));
+            } else {
+                let paths = blocked.entry(owner.name.as_str()).or_default();
+                paths.add(Protocol::Tcp, dial.addr.port(), &sender.name);
+            }
+        }
+    }
+    for fault in faults {
+        let (sender, source) = fault.prober;
+        let (owner, addr) = fault.peer;
+        if fault.kind == PathFault::Blocked && source.is_ipv4() == addr.is_ipv4() {
+            let paths = blocked.entry(owner.name.as_str()).or_default();
+            paths.add(Protocol::Udp, fault.port, &sender.name);
+        }
+    }
+
+    for node in cluster.nodes.values() {
+        if let Some(paths) = blocked.get(node.name.as_str()) {
+            findings.push(paths.finding(&node.name, cluster.cure_for_ports(node)));
         }
     }
     findings
@@ -100,20 +90,6 @@ fn check_dials(cluster: &Cluster) -> Vec<Finding> {
 
 /// A node, with its address on a path.
 type End<'a> = (&'a Node, IpAddr);
-
-fn blocked(node: &Node, (sender, source): End<'_>, protocol: &str, port: u16) -> Finding {
-    let detail = format!(
-        "{} port {port} from {}",
-        protocol.to_uppercase(),
-        sender.name
-    );
-    let firewalls = node.answer().map_or(&[][..], |answer| &answer.firewalls);
-    PORT_BLOCKED.found(
-        &node.object(),
-        detail,
-        allow(firewalls, source, protocol, port),
-    )
-}
 
 struct Fault<'a> {
     prober: End<'a>,
@@ -152,17 +128,11 @@ fn faults(cluster: &Cluster) -> Vec<Fault<'_>> {
     faults
 }
 
-/// Both ends report a blocked path, because a probe needs both directions.
-fn check_blocked(fault: &Fault<'_>) -> Option<Finding> {
+fn check_family(fault: &Fault<'_>) -> Option<Finding> {
     let (node, addr) = fault.prober;
     let (peer, peer_addr) = fault.peer;
-    if addr.is_ipv4() == peer_addr.is_ipv4() {
-        let is_blocked = fault.kind == PathFault::Blocked;
-        return is_blocked.then(|| blocked(peer, fault.prober, "udp", fault.port));
-    }
-
     let detail = format!("{} uses IPv4", peer.name);
-    addr.is_ipv6()
+    (addr.is_ipv6() && peer_addr.is_ipv4())
         .then(|| ADDRESS_FAMILY.found(&node.object(), detail, JOIN_AGAIN))
 }
 

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use shoal_proto::network::route::parse_routes;
 use shoal_proto::object::host_network::PathFault;
 use shoal_proto::spec::{
     HostOptions, LogDriver, Mount, MountKind, Protocol, TaskSpec, VolumeAffinity,
@@ -36,6 +37,8 @@ fn healthy_node(number: u8, is_manager: bool) -> Node {
         network: Arc::default(),
         memory_bytes: 0,
         reserved_bytes: 0,
+        serves_routes: false,
+        published: BTreeMap::new(),
         outcome: Outcome::Answered(Box::new(answer), Offset::default()),
     }
 }
@@ -259,22 +262,105 @@ fn every_port_is_dialled_at_a_linear_cost() {
             .into_iter()
             .flat_map(|(_, addrs)| addrs),
     );
-    assert_eq!(dials.len(), 199 * 3 + 200);
+    assert_eq!(dials.len(), 199 * 3 + 200 * 4);
     assert_eq!(BTreeSet::from_iter(dials).len(), 3 + 200);
 }
 
+/// Lets all nodes make their planned dials, of which those to `closed` fail. Each node has routes and a database.
+fn dialled(closed: &[&str]) -> Report {
+    let mut cluster = cluster_of(3, 0);
+    cluster.services[0].spec.routes = parse_routes("a.test:80").unwrap();
+    let mut outcomes = BTreeMap::new();
+    for (id, node) in &mut cluster.nodes {
+        node.serves_routes = true;
+        node.published.insert(5432, "db".to_owned());
+        outcomes.insert(*id, std::mem::replace(&mut node.outcome, Outcome::Pending));
+    }
+
+    assert!(plan_own_dials(&cluster).is_empty());
+    for (id, targets) in plan_dials(&cluster) {
+        let mut outcome = outcomes.remove(&id).unwrap();
+        if let Outcome::Answered(answer, _) = &mut outcome {
+            let dials = closed.iter().flat_map(|addr| failed(addr, false));
+            answer.failed_dials = dials.filter(|dial| targets.contains(&dial.addr)).collect();
+        }
+        cluster.record(id, &targets, outcome);
+    }
+    cluster.check()
+}
+
 #[test]
-fn blocked_ports_are_opened_for_the_sender_alone() {
+fn a_port_that_is_closed_on_purpose_is_told_and_no_finding() {
+    let report = dialled(&["10.0.0.2:5432", "10.0.0.1:443", "10.0.0.2:443"]);
+    assert_eq!(report.findings, []);
+
+    let line =
+        |port: &crate::Port| format!("{} {} {}", port.number, port.owner, port.open.concat());
+    let expected = [
+        "80 routes n1n2n3",
+        "443 routes n3",
+        "2377 cluster n1n2n3",
+        "5432 service db n1n3",
+        "7946 cluster n1n2n3",
+    ];
+    assert_eq!(Vec::from_iter(report.ports.iter().map(line)), expected);
+    assert_eq!(report.ports[3].closed, ["n2"]);
+}
+
+#[test]
+fn closed_routes_and_blocked_ports_share_one_cure_that_opens_no_service() {
+    let routes = ["10.0.0.1:443", "10.0.0.2:443", "10.0.0.3:443"];
+    let found = dialled(&[&routes[..], &["10.0.0.1:7946", "10.0.0.1:5432"]].concat()).findings;
+    let checks = Vec::from_iter(found.iter().map(|one| one.check.as_str()));
+    assert_eq!(
+        checks,
+        [
+            "port-blocked",
+            "routes-closed",
+            "routes-closed",
+            "routes-closed"
+        ]
+    );
+    assert_eq!(found[0].detail, "TCP port 7946 from n2, n3");
+    assert_eq!(found[0].cure, found[1].cure);
+    assert!(
+        found[0]
+            .cure
+            .contains("INPUT -p tcp -m multiport --dports 80,443")
+    );
+    assert!(!found[0].cure.contains("5432"));
+}
+
+#[test]
+fn a_lone_node_dials_its_own_ports() {
+    let mut cluster = cluster_of(1, 0);
+    cluster.node(1).outcome = Outcome::Pending;
+    cluster.node(1).published.insert(5432, "db".to_owned());
+    let ports = Vec::from_iter(plan_own_dials(&cluster).iter().map(SocketAddr::port));
+    assert_eq!(ports, [5432, 2377, 7946]);
+}
+
+#[test]
+fn one_cure_opens_all_ports_of_the_cluster_for_the_nodes_alone() {
+    let nodes = "iptables -I INPUT -s 10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4";
+    let cure = format!(
+        "{nodes} -p tcp -m multiport --dports 2377,7946 -j ACCEPT && \
+         {nodes} -p udp -m multiport --dports 4789,7946 -j ACCEPT #"
+    );
     let found = after(|cluster| cluster.answer(3).failed_dials = failed("10.0.0.4:7946", true));
-    assert_only(&found, "port-blocked", "-s 10.0.0.3 -p tcp --dport 7946");
+    assert_only(&found, "port-blocked", &cure);
     assert_eq!(found[0].object.name, "n4");
 
     let blocked = BTreeMap::from([(id(2), PathFault::Blocked)]);
-    let found = after(|cluster| cluster.network(1).faulty_paths = blocked.clone());
-    assert_only(&found, "port-blocked", "-s 10.0.0.1 -p udp --dport 4789");
-
-    let found = after(|cluster| cluster.network(1).faulty_tunnels = blocked.clone());
-    assert_only(&found, "port-blocked", "-p udp --dport 7946");
+    let found = after(|cluster| {
+        cluster.network(1).faulty_paths = blocked.clone();
+        cluster.network(3).faulty_tunnels = blocked.clone();
+    });
+    assert_only(&found, "port-blocked", &cure);
+    assert_eq!(
+        found[0].detail,
+        "UDP port 4789 from n1; UDP port 7946 from n3"
+    );
 
     let found = after(|cluster| {
         cluster.network(1).faulty_paths = blocked;
