@@ -2,6 +2,7 @@
 //! other versions call it, so its arguments must stay.
 
 mod package;
+mod ports;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -54,6 +55,12 @@ enum Step {
     /// Print a line for each address that accepts no connection
     #[command(after_help = "Example:\n  shoal machine-step reach 192.0.2.1:2377")]
     Reach { addresses: Vec<String> },
+    /// Listen at the cluster's ports until the input ends, and print the senders that were heard
+    #[command(after_help = "Example:\n  shoal machine-step listen --tcp 7946 --udp 4789")]
+    Listen(ports::Listen),
+    /// Knock at the addresses in the input, and print those that accept no connection
+    #[command(after_help = "Example:\n  shoal machine-step knock")]
+    Knock,
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +79,8 @@ impl StepArgs {
             Step::Install(place) => install(&place).await,
             Step::Activate { patience, place } => activate(&place, patience).await,
             Step::Reach { addresses } => reach(&addresses).await,
+            Step::Listen(listen) => listen.run().await,
+            Step::Knock => ports::knock().await,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The routes of `shoal doctor`. They gather facts, and leave the judgement to the crate `shoal-doctor`.
 
 mod facts;
+pub(crate) mod knocks;
 mod outside;
 
 use std::io::{self, ErrorKind};

@@ -57,6 +57,7 @@ mod version;
 mod websocket;
 
 pub use context::{DaemonFacts, Dump, ExamineAlone, ExamineHost, Operations, VersionInfo};
+pub use doctor::knocks::knock;
 pub use error::ApiError;
 pub use server::{LateListener, Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;

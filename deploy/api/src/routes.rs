@@ -297,6 +297,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/join-tokens", Admin => join_tokens::create_token),
         route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => join_tokens::remove_token),
         route!(GET "/shoal/v1/doctor", Oversee => doctor::report),
+        route!(POST "/shoal/v1/doctor/knock", Admin => doctor::knocks::obey),
         route!(GET "/shoal/v1/managers", Read => managers::list),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),

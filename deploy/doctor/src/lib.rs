@@ -17,6 +17,7 @@ pub mod cluster;
 mod finding;
 pub mod firewall;
 pub mod host;
+pub mod knock;
 mod shell;
 
 pub use certificate::Validity;

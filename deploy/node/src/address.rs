@@ -396,6 +396,18 @@ pub(crate) fn toward(remotes: &[String]) -> Result<Option<IpAddr>, Failure> {
     })
 }
 
+/// Returns the address that a daemon on this host would advertise with `--advertise-addr text`, if it joined these
+/// managers. Without managers, it founds a cluster.
+pub fn foresee(text: &str, managers: &[String]) -> Result<IpAddr, Failure> {
+    let interfaces = interfaces()?;
+    if text.is_empty()
+        && let Some(source) = toward(managers)?
+    {
+        return Ok(lasting(source, &interfaces));
+    }
+    Ok(advertise(text, DEFAULT_PORT, &interfaces)?.ip())
+}
+
 fn source_for(remote: SocketAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -96,7 +96,7 @@ pub(crate) async fn without_daemon(socket: PathBuf, flags: Vec<String>) -> anyho
     Ok(host)
 }
 
-fn firewalls() -> Vec<Firewall> {
+pub(crate) fn firewalls() -> Vec<Firewall> {
     // A machine without the program has no rules of its own in nftables.
     let listed = ["/usr/sbin/nft", "/sbin/nft", "/usr/bin/nft"]
         .into_iter()

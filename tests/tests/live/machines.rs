@@ -132,23 +132,28 @@ fn each_obstacle_is_named_with_its_cure() -> anyhow::Result<()> {
     machines.on("m1", "test ! -e /usr/local/bin/shoal")?.ok()?;
 
     machines.ok(&format!("{add} m1"))?;
-    let block = |port: u16| {
-        let rule = format!(
-            "iptables -F INPUT; iptables -A INPUT -s {address} -p tcp --dport {port} -j DROP"
-        );
-        machines.on("m1", &rule)?.ok()
+    let block = |host: &str, rule: &str| {
+        let rule = format!("iptables -F INPUT; iptables -A INPUT {rule} -j DROP");
+        machines.on(host, &rule)?.ok()
     };
-    block(2377)?;
-    refuses(&machines, &format!("{add} m2"), "Allow that TCP port")?;
-    machines.on("m2", "shoal swarm init")?.ok()?;
-    refuses(&machines, &format!("{add} m2"), "member of another cluster")?;
-    machines.on("m2", "shoal swarm leave --force")?.ok()?;
-    block(7946)?;
-    refuses(&machines, &format!("{add} m2"), "--dport 7946 -j ACCEPT")?;
-    block(1)?;
-    machines.ok(&format!("{add} m2"))?;
-
+    let join = format!("{add} m2");
+    block("m1", &format!("-s {address} -p tcp --dport 2377"))?;
+    refuses(&machines, &join, "TCP port 2377 from")?;
+    block("m1", &format!("-s {address} -p tcp --dport 7946"))?;
+    refuses(&machines, &join, "--dports 2377,7946 -j ACCEPT")?;
+    machines.on("m1", "iptables -F INPUT")?.ok()?;
+    block("m2", "-p udp --dport 7946")?;
+    refuses(&machines, &join, "UDP port 7946 from a manager")?;
+    machines
+        .on("m2", "test ! -e /usr/local/bin/shoal && iptables -F INPUT")?
+        .ok()?;
+    machines.ok(&join)?;
     assert_eq!(nodes(&machines)?, "m1:Ready:Reachable m2:Ready:");
+
+    machines
+        .on("m2", "shoal swarm leave && shoal swarm init")?
+        .ok()?;
+    refuses(&machines, &join, "member of another cluster")?;
     machines.down()
 }
 

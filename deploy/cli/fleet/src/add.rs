@@ -2,8 +2,10 @@
 //!
 //! ## Design notes
 //! No machine joins until all are installed. Otherwise one failure could leave two managers, which survive no loss.
+//! And none is installed until the cluster's ports are open, which the uploaded programs check.
 
 mod join;
+mod ports;
 mod prepare;
 
 use std::path::Path;
@@ -81,10 +83,13 @@ impl<'a> Addition<'a> {
         // An interrupted run may have founded the cluster without saving its context.
         let cluster =
             selected.unwrap_or_else(|| Context::of_client(machines[0].shell.client(None), folder));
-        self.plan(&cluster, is_new, &machines).await?;
+        let (actions, _) = self.plan(&cluster, is_new, &machines).await?;
         for machine in &machines {
             machine.fetch(&self.release).await?;
         }
+        let uploads = machines.iter().map(|machine| machine.stage(&self.release));
+        all_of(side_by_side(uploads).await)?;
+        let encryption_port = ports::check(self, &cluster, &machines, &actions).await?;
         all_of(
             side_by_side(
                 machines
@@ -103,7 +108,7 @@ impl<'a> Addition<'a> {
         if actions[0] == Action::Found {
             let founded = match self.restore {
                 Some(restore) => joiner.restore(&machines[0], restore).await,
-                None => joiner.found(&machines[0]).await,
+                None => joiner.found(&machines[0], encryption_port).await,
             };
             machines[0].row.settle(founded)?;
         }

@@ -8,6 +8,7 @@ use serde_json::json;
 use shoal_api_types::{InitBody, JoinBody, Labels, LimitedToken, Node, NodeSpec, TokenSpec};
 use shoal_cli_client::context::Context;
 use shoal_cli_client::status_of;
+use shoal_proto::extension::ENCRYPTION_PORT;
 use shoal_provision::add::{self, Action, Role};
 use shoal_provision::{LOGIN_LABEL, is_manager, is_reachable, is_ready, name_of};
 use tokio::sync::Mutex;
@@ -62,16 +63,23 @@ impl<'a> Joiner<'a> {
         }
     }
 
-    pub(super) async fn found(&self, machine: &Candidate<'_>) -> anyhow::Result<()> {
+    /// Without an `encryption_port`, the cluster gets the default.
+    pub(super) async fn found(
+        &self,
+        machine: &Candidate<'_>,
+        encryption_port: Option<u16>,
+    ) -> anyhow::Result<()> {
         machine.row.say("founding the cluster");
         let client = machine.shell.client(None);
         let init = async |advertise_addr: String| {
-            let body = InitBody {
+            let mut body = InitBody {
                 listen_addr: self.addresses.listen(),
                 advertise_addr,
                 data_path_port: self.addresses.data_path_port.unwrap_or_default(),
                 ..InitBody::default()
             };
+            let label = encryption_port.map(|port| (ENCRYPTION_PORT.to_owned(), port.to_string()));
+            body.spec.labels.extend(label);
             client.post("/swarm/init").body(json!(body)).done().await
         };
 

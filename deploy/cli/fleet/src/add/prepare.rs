@@ -64,12 +64,15 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    pub(super) fn is_member(&self) -> bool {
+        self.facts.has_membership
+            || !matches!(self.membership.local_node_state.as_str(), "" | "inactive")
+    }
+
     /// Returns whether the release has to be installed.
     fn needs(&self, release: &Release) -> anyhow::Result<bool> {
         // Only an upgrade may replace the program of a member.
-        let is_member = self.facts.has_membership
-            || !matches!(self.membership.local_node_state.as_str(), "" | "inactive");
-        if is_member && self.facts.installed.is_some() {
+        if self.is_member() && self.facts.installed.is_some() {
             return Ok(false);
         }
         let program = release.program(self.facts.fitness()?)?;
@@ -86,6 +89,26 @@ impl<'a> Candidate<'a> {
         Ok(())
     }
 
+    /// Uploads the program if it has to be installed, and checks the host with it.
+    pub(super) async fn stage(&self, release: &Release) -> anyhow::Result<()> {
+        if self.row.settle(self.needs(release))? {
+            self.row
+                .settle(install::stage(&self.shell, &self.facts, release, &self.row).await)?;
+            if !self.membership.is_inactive() {
+                self.row.settle(self.check_host().await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the path of the release's program after [`Self::stage`].
+    pub(super) fn program(&self, release: &Release) -> anyhow::Result<&str> {
+        Ok(match self.needs(release)? {
+            true => NEW_PROGRAM,
+            false => self.facts.program.as_str(),
+        })
+    }
+
     pub(super) async fn prepare(&mut self, release: &Release) -> anyhow::Result<()> {
         self.membership = self.row.settle(self.start(release).await)?;
         Ok(())
@@ -93,7 +116,7 @@ impl<'a> Candidate<'a> {
 
     async fn start(&self, release: &Release) -> anyhow::Result<Membership> {
         if self.needs(release)? {
-            self.install(release).await?;
+            self.install().await?;
         } else if self.membership.local_node_state.is_empty() {
             let started = self
                 .shell
@@ -129,12 +152,7 @@ impl<'a> Candidate<'a> {
         Ok(membership)
     }
 
-    async fn install(&self, release: &Release) -> anyhow::Result<()> {
-        install::stage(&self.shell, &self.facts, release, &self.row).await?;
-        if !self.membership.is_inactive() {
-            self.check_host().await?;
-        }
-
+    async fn install(&self) -> anyhow::Result<()> {
         self.row.say("installing");
         let step = [vec!["machine-step", "install"], install::place(&self.facts)].concat();
         install::staged(&self.shell, &step)
