@@ -34,6 +34,8 @@ pub enum Feature {
     Encryption,
     /// Nodes report the published ports that bypass their firewalls, and these are a problem.
     Firewall,
+    /// Trusted proxies are believed about the host and the prefix only on request.
+    ForwardedHost,
 }
 
 impl Feature {

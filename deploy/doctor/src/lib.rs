@@ -10,13 +10,15 @@
 //! - A fact that cannot be gathered is a finding, too, so that silence always means health.
 
 pub mod alone;
+mod blocked;
 mod certificate;
 mod check;
 pub mod cluster;
 mod finding;
 pub mod firewall;
 pub mod host;
+pub mod knock;
 mod shell;
 
 pub use certificate::Validity;
-pub use finding::{Finding, Object, Report, Scope, Severity};
+pub use finding::{Finding, Object, Port, Report, Scope, Severity};

@@ -63,11 +63,11 @@ impl<'a> Joiner<'a> {
         }
     }
 
-    /// `tunnel_port` replaces the default port of encrypted networks.
+    /// Without an `encryption_port`, the cluster gets the default.
     pub(super) async fn found(
         &self,
         machine: &Candidate<'_>,
-        tunnel_port: Option<u16>,
+        encryption_port: Option<u16>,
     ) -> anyhow::Result<()> {
         machine.row.say("founding the cluster");
         let client = machine.shell.client(None);
@@ -78,7 +78,7 @@ impl<'a> Joiner<'a> {
                 data_path_port: self.addresses.data_path_port.unwrap_or_default(),
                 ..InitBody::default()
             };
-            let label = tunnel_port.map(|port| (ENCRYPTION_PORT.to_owned(), port.to_string()));
+            let label = encryption_port.map(|port| (ENCRYPTION_PORT.to_owned(), port.to_string()));
             body.spec.labels.extend(label);
             client.post("/swarm/init").body(json!(body)).done().await
         };
