@@ -18,6 +18,7 @@ use shoal_manager_core::control::route_guards;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
 use shoal_manager_core::data::retention_floors;
 use shoal_manager_core::services::revision;
+use shoal_manager_core::store::Store;
 use shoal_manager_core::store::change::ObjectKey;
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
@@ -81,6 +82,20 @@ pub(crate) enum Answer {
     },
     /// The receiver is not the leader, or does not know whether the request was executed.
     NotLeader(String),
+}
+
+/// Adds the floors of retentions and the guards to a plan. Both depend on the sender of the request.
+fn with_protections(
+    store: &Store,
+    forwarded: &Forwarded,
+    mut planned: Planned,
+) -> Result<Planned, Failure> {
+    let Forwarded {
+        request, author, ..
+    } = forwarded;
+    retention_floors::note(store, request, author, &mut planned.changes);
+    route_guards::note(store, request, author, &mut planned)?;
+    Ok(planned)
 }
 
 fn reply_to_mark(id: u128, reply: &Reply) -> RequestMark {
@@ -286,7 +301,8 @@ impl Inner {
                 voters: &voters,
             };
             let mut ids = self.entropy();
-            let planned = plan_request(&state.store, &forwarded.request, context, &mut ids);
+            let planned = plan_request(&state.store, &forwarded.request, context, &mut ids)
+                .and_then(|planned| with_protections(&state.store, forwarded, planned));
 
             // Committing an entry proves that this manager is still the leader. A response without
             // an entry needs a confirmation by a majority first, because another leader may have
@@ -313,15 +329,8 @@ impl Inner {
             }
 
             retire_tokens(&state.store, &mut changes);
-            let Forwarded {
-                request,
-                author,
-                note,
-                ..
-            } = forwarded;
+            let Forwarded { author, note, .. } = forwarded;
             revision::attribute(&state.store, &mut changes, author, note, context.now);
-            retention_floors::note(&state.store, request, author, &mut changes);
-            route_guards::note(&state.store, request, author, &mut changes);
 
             // Reports can be repeated safely, and there are too many of them to remember their ids.
             let remembered = !matches!(*forwarded.request, ControlRequest::Report(_));

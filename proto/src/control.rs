@@ -46,6 +46,9 @@ pub enum ControlRequest {
         id: ServiceId,
         version: u64,
         spec: Box<ServiceSpec>,
+        /// `None` unless the sender has said that it has edited the stored spec. The spec may then come from a file.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        edit: Option<Edit>,
     },
     /// Restores the previous spec of a service.
     RollbackService {
@@ -212,6 +215,14 @@ pub enum ControlRequest {
     },
     /// Status reports from agents, collected by a dispatcher. Not part of the user API.
     Report(Vec<Report>),
+}
+
+/// An update by hand. It lifts the guards that it takes from the spec.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Edit {
+    /// Further guards to lift, which the spec may lack already: `HOST[/PATH]`, `PORT[/PROTOCOL]`, or `*` for all ports.
+    pub lifted: Vec<String>,
 }
 
 /// The last task of a slot in another cluster, which its restart policy has not replaced.

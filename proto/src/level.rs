@@ -30,6 +30,8 @@ pub const fn release_of(level: u64) -> Option<&'static str> {
 pub enum Feature {
     /// Unnamed volumes and binds tie their slots, `follow` is the default of all services, and data has one writer.
     Data,
+    /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.
+    Guards,
 }
 
 impl Feature {

@@ -344,6 +344,7 @@ impl World {
             id,
             version: service.meta.version,
             spec: Box::new(spec),
+            edit: None,
         })
         .expect("updated");
     }

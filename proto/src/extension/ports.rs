@@ -72,6 +72,37 @@ impl Selector {
     }
 }
 
+/// In a list of lifted guards, this word names all ports.
+pub const ALL_PORTS: &str = "*";
+
+/// Returns whether two ports of specs take the same connections. Only its target tells a port without a number.
+pub fn is_same_port(one: &PortConfig, other: &PortConfig) -> bool {
+    (one.protocol, one.published) == (other.protocol, other.published)
+        && (one.published != 0 || one.target == other.target)
+}
+
+/// Returns whether a word such as `53/udp` names a port.
+pub fn names_port(word: &str, port: &PortConfig) -> bool {
+    let selects = |one: Selector| one.selects(port.published, port.protocol.into_str());
+    word == ALL_PORTS || Selector::parse(word).is_some_and(selects)
+}
+
+/// Returns the words for the ports whose entries a value of the flag removes.
+pub fn lifted_ports(given: &str) -> impl Iterator<Item = &str> {
+    let entries = given.split(',').map(split);
+    entries
+        .filter(|(_, scope)| scope.is_empty())
+        .map(|(selector, _)| match selector {
+            "" => ALL_PORTS,
+            port => port,
+        })
+}
+
+fn split(entry: &str) -> (&str, &str) {
+    let (selector, scope) = entry.split_once('=').unwrap_or(("", entry));
+    (selector.trim(), scope.trim())
+}
+
 fn ports_of(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut PortConfig> {
     spec.endpoint.ports.iter_mut()
 }
@@ -141,11 +172,6 @@ fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
 /// Returns the value of the label after a user has given further entries. They replace the entries for their ports,
 /// or the general ones, so that no other port opens. An entry without a scope only removes.
 pub fn merge_publish_on(present: &str, given: &str) -> String {
-    fn split(entry: &str) -> (&str, &str) {
-        let (selector, scope) = entry.split_once('=').unwrap_or(("", entry));
-        (selector.trim(), scope.trim())
-    }
-
     let is_replaced = |entry: &&str| {
         let (own, _) = split(entry);
         let number = own.split('/').next();
@@ -221,6 +247,10 @@ mod tests {
             assert_eq!(merge_publish_on("wg0,53/tcp=lo,53/udp=lo", given), expected);
         }
         assert_eq!(merge_publish_on("", "eth0"), "eth0");
+        assert_eq!(
+            Vec::from_iter(lifted_ports("53=,80=lo,")),
+            ["53", ALL_PORTS]
+        );
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::fmt;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub use self::guard::{CLOSED_PATH, Gate, Guard, Users, parse_users};
+pub use self::guard::{
+    CLOSED_PATH, Gate, Guard, HostGuards, StoredGuard, Users, guard_at, parse_users,
+};
 pub use self::parse::{parse_host, parse_routes, parse_subnet};
 use crate::id::{NodeId, ServiceId, TaskId};
 
@@ -46,6 +48,9 @@ pub struct Route {
     /// The service's secret with the users and their passwords; `None` if the route needs no login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
+    /// Whether the route asks to inherit no guard of a shorter path. Only an admin's request has that effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_open: bool,
 }
 
 /// Two secrets of the service, or the same one twice. Each is named by its target or by its own name.

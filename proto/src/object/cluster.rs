@@ -57,11 +57,24 @@ pub struct Cluster {
     /// backups do.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_floors: BTreeMap<String, Retention>,
-    /// The guards that admins have given to routes, by host and path. They outlast a deployer's removal of the service.
+    /// The guards of routes, by host and path. Those of admins outlast a deployer's removal of the service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub route_guards: BTreeMap<String, BTreeMap<String, crate::network::route::Guard>>,
+    pub route_guards: BTreeMap<String, crate::network::route::HostGuards>,
+    /// The guards of published ports, by the name of their service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub port_guards: BTreeMap<String, Vec<PortGuard>>,
     #[serde(skip_serializing_if = "RouteKeys::is_empty")]
     pub route_keys: RouteKeys,
+}
+
+/// The scopes of a published port, which the cluster stores beside the spec of its service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PortGuard {
+    /// The port as the last spec with scopes had it.
+    pub port: crate::spec::PortConfig,
+    /// Whether a file has had the scopes, and so lifts them by dropping them.
+    pub is_in_file: bool,
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.

@@ -444,6 +444,7 @@ fn update(service: &Service, change: impl FnOnce(&mut ServiceSpec)) -> ControlRe
         id: service.id,
         version: service.meta.version,
         spec: Box::new(spec),
+        edit: None,
     }
 }
 

@@ -1,18 +1,23 @@
 //! Names the settings that a new spec takes from a service.
 //!
-//! A deployment sends all labels of a service, and so lifts the settings that were made by hand.
+//! A deployment sends all labels of a service, and so lifts the settings that were made by hand. Guards
+//! stay, and `control/route_guards.rs` tells about them.
 
 use shoal_proto::extension::Extended;
 use shoal_proto::extension::ports::PUBLISH_ON;
+use shoal_proto::level::Feature;
 use shoal_proto::spec::ServiceSpec;
 
 /// A longer value, such as a seccomp profile, would bury the warning.
 const LONGEST_VALUE: usize = 200;
 
-pub(crate) fn warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+pub(crate) fn warnings(old: &ServiceSpec, new: &ServiceSpec, level: u32) -> Vec<String> {
     let mut warnings = Vec::new();
     for row in ServiceSpec::extensions() {
         let label = row.label;
+        if label == PUBLISH_ON && Feature::Guards.is_in(level) {
+            continue;
+        }
         let Some(value) = old.labels.get(label).map(|value| row.quotable(value)) else {
             continue;
         };
@@ -65,9 +70,14 @@ fn opened_ports(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::extension::VOLUME_AFFINITY;
+    use shoal_proto::level::OLDEST_LEVEL;
 
     use super::*;
     use crate::testing::{port, replicated};
+
+    fn warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+        super::warnings(old, new, OLDEST_LEVEL)
+    }
 
     fn labelled(label: &str, value: &str) -> ServiceSpec {
         let mut spec = replicated("db", 1);

@@ -1,96 +1,225 @@
-//! Notes the options `allow` and `password` that admins have given to routes. No deployer can loosen them.
+//! Stores the guards `allow`, `password` and `shoal.publish-on` beside the specs. Only a request that names a guard
+//! lifts it, and no deployer loosens the guard that an admin has given to a route.
 //!
 //! ## Design notes
-//! A deployer can replace a secret, and can remove a service and create it again. So the cluster stores each guard by
-//! its host and path, with the hashes of its passwords. It holds for all below that path, so an open route there is
-//! stored, too, if the admin wrote it or it was there first. As with the floors of retentions, the leader plans a request
-//! first, and then adds the guards to its changes.
+//! A file replaces a whole spec, and tools expect to read their spec back. A deployer can replace a secret, and can
+//! remove a service and create it again. So the cluster stores each guard by its host and path, with the hashes of its
+//! passwords, or by its port. As with the floors of retentions, the leader plans a request first, and then adds the
+//! guards to its changes. An automatic rollback is no request, and so lifts nothing.
 
-use std::collections::BTreeSet;
+mod former;
+mod ports;
+mod routes;
+
 use std::sync::Arc;
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::network::route::is_below;
-use shoal_proto::object::stack::NAMESPACE_LABEL;
-use shoal_proto::object::{Cluster, Service};
+use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
+use shoal_proto::network::route::{Guard, Route};
+use shoal_proto::object::Cluster;
 use shoal_proto::spec::{SecretReference, ServiceSpec};
 
-use crate::network::routes::guard_of;
+use super::{Planned, Reply};
 use crate::services::revision::{is_admin, is_same};
 use crate::store::Store;
 use crate::store::change::{Change, Object};
+use crate::store::guards::{guard_of, tidy};
 
-/// Adds the guards that an admin's request sets or lifts to the changes of that request.
-pub fn note(store: &Store, request: &ControlRequest, author: &str, changes: &mut Vec<Change>) {
-    let Some(cluster) = store.cluster().filter(|cluster| is_admin(cluster, author)) else {
-        return;
+/// The way in which a request arrives at its specs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// A person has changed the stored spec.
+    Edit,
+    /// The file of a stack.
+    Deployment,
+    /// The spec of another tool, which comes from a file or passes the stored spec on.
+    WholeSpec,
+    Import,
+    ServiceRollback,
+    StackRollback,
+    Removal,
+}
+
+impl Cause {
+    /// Returns `None` for a request that changes no guard.
+    const fn of(request: &ControlRequest) -> Option<Self> {
+        use ControlRequest as R;
+
+        Some(match request {
+            R::UpdateService { edit: Some(_), .. } => Self::Edit,
+            R::CreateService(_) | R::UpdateService { .. } => Self::WholeSpec,
+            R::ImportService { .. } => Self::Import,
+            R::DeployStack(_) => Self::Deployment,
+            R::RollbackService { .. } | R::SteerService { .. } => Self::ServiceRollback,
+            R::RollbackStack { .. } => Self::StackRollback,
+            R::RemoveService(_) | R::RemoveStack(_) => Self::Removal,
+            _ => return None,
+        })
+    }
+
+    const fn is_rollback(self) -> bool {
+        matches!(self, Self::ServiceRollback | Self::StackRollback)
+    }
+
+    /// Revises one stored option by its values in the old and the new spec. The default stands for no option.
+    fn revise<T>(self, stored: &mut T, is_in_file: &mut bool, old: &T, new: &T)
+    where
+        T: Clone + Default + PartialEq,
+    {
+        let none = T::default();
+        let is_file = matches!(self, Self::Deployment | Self::WholeSpec | Self::Import);
+        if *new == none {
+            if *old != none && (self == Self::Edit || is_file && *is_in_file) {
+                *stored = none;
+                *is_in_file = false;
+            }
+            return;
+        }
+
+        let is_stated = self == Self::Deployment || new != old && !self.is_rollback();
+        if is_stated || *stored == none {
+            stored.clone_from(new);
+            *is_in_file |= is_file && is_stated || self == Self::StackRollback;
+        }
+    }
+}
+
+/// The spec of a service before and after a request; `None` while the service does not exist.
+type Pair<'a> = (Option<&'a ServiceSpec>, Option<&'a ServiceSpec>);
+
+/// A planned request, as far as guards depend on it.
+struct Request<'a> {
+    store: &'a Store,
+    cluster: &'a Cluster,
+    changes: &'a [Change],
+    cause: Cause,
+    is_admin: bool,
+    /// See [`shoal_proto::control::Edit::lifted`].
+    lifted: &'a [String],
+    pairs: Vec<Pair<'a>>,
+}
+
+impl Request<'_> {
+    fn guard(&self, spec: &ServiceSpec, route: &Route) -> Guard {
+        guard_of(spec, route, |secret| {
+            content(self.store, self.changes, secret)
+        })
+    }
+
+    /// Returns whether the sender has chosen the routes of a spec. An update of something else only passes them on.
+    fn is_chosen(&self, old: Option<&ServiceSpec>, new: Option<&ServiceSpec>) -> bool {
+        let Some((old, new)) = old.zip(new) else {
+            return true;
+        };
+        // An update without any difference confirms the routes as they are.
+        let is_update = matches!(self.cause, Cause::Edit | Cause::WholeSpec);
+        matches!(self.cause, Cause::Deployment | Cause::StackRollback)
+            || old.routes != new.routes
+            || old.task.container.secrets != new.task.container.secrets
+            || is_update && is_same(old, new)
+    }
+
+    /// Returns the cluster with the new guards, and the warnings for the sender.
+    fn revised(&self) -> Result<(Cluster, Vec<String>), Failure> {
+        let mut next = self.cluster.clone();
+        let mut warnings = Vec::new();
+        if self.store.allows(Feature::Guards) {
+            routes::revise(self, &mut next, &mut warnings);
+            ports::revise(self, &mut next, &mut warnings);
+            tidy(&mut next);
+            ports::check(self, &next, &mut warnings)?;
+        } else if self.is_admin {
+            former::revise(self, &mut next);
+        }
+        Ok((next, warnings))
+    }
+}
+
+/// Adds the guards that a request sets or lifts to its changes, and tells about them in its reply. Fails if a new port
+/// would lead around a guard.
+pub fn note(
+    store: &Store,
+    request: &ControlRequest,
+    author: &str,
+    planned: &mut Planned,
+) -> Result<(), Failure> {
+    let (Some(cluster), Some(cause)) = (store.cluster(), Cause::of(request)) else {
+        return Ok(());
     };
 
-    let chosen = Vec::from_iter(objects(changes).flat_map(|one| choices(store, request, one)));
-    let replaced = chosen
-        .iter()
-        .filter_map(|spec| store.service_by_name(&spec.name));
-    let former = Vec::from_iter(replaced.chain(removed(store, request)));
-    let specs = former
-        .iter()
-        .map(|one| &one.spec)
-        .chain(chosen.iter().copied());
-    let lifted = Vec::from_iter(specs.flat_map(|spec| &spec.routes));
-    if lifted.is_empty() {
-        return;
+    let pairs = pairs(store, request, &planned.changes);
+    let mut specs = pairs.iter().flat_map(|(old, new)| old.iter().chain(new));
+    let is_concerned = specs.any(|spec| {
+        !spec.routes.is_empty()
+            || !spec.endpoint.ports.is_empty()
+            || cluster.port_guards.contains_key(&spec.name)
+    });
+    if !is_concerned {
+        return Ok(());
     }
 
-    let mut guards = cluster.route_guards.clone();
-    for route in &lifted {
-        if let Some(of_host) = guards.get_mut(&route.host) {
-            of_host.remove(&route.path);
-        }
+    let request = Request {
+        store,
+        cluster,
+        changes: &planned.changes,
+        cause,
+        is_admin: is_admin(cluster, author),
+        lifted: match request {
+            ControlRequest::UpdateService {
+                edit: Some(edit), ..
+            } => edit.lifted.as_slice(),
+            _ => &[],
+        },
+        pairs,
+    };
+    let (next, told) = request.revised()?;
+    if let Reply::Service(_, warnings) | Reply::Stack { warnings, .. } = &mut planned.reply {
+        warnings.extend(told);
     }
+    if next.route_guards != cluster.route_guards || next.port_guards != cluster.port_guards {
+        write(next, &mut planned.changes);
+    }
+    Ok(())
+}
 
-    let mut written = Vec::from_iter(
-        chosen
-            .iter()
-            .flat_map(|spec| spec.routes.iter().map(move |route| (*spec, route))),
-    );
-    written.sort_by_key(|(_, route)| &route.path);
-    let hosts = BTreeSet::from_iter(lifted.iter().map(|route| &route.host));
-    let others = hosts
-        .into_iter()
-        .flat_map(|host| store.routes_of_host(host))
-        .filter(|(service, route)| {
-            former.iter().all(|one| one.id != service.id)
-                && store.admins_guard(&route.host, &route.path).is_none()
-        });
-    let others = others.map(|(service, route)| (false, (&service.spec, route)));
-    for (is_written, (spec, route)) in written.into_iter().map(|one| (true, one)).chain(others) {
-        let of_host = guards.entry(route.host.clone()).or_default();
-        if is_written && route.is_guarded()
-            || of_host.keys().any(|path| is_below(&route.path, path))
-        {
-            let guard = guard_of(spec, route, |secret| content(store, changes, secret));
-            of_host.insert(route.path.clone(), guard);
-        }
-    }
-    guards.retain(|_, of_host| of_host.values().any(|guard| !guard.is_open()));
-    if guards == cluster.route_guards {
-        return;
-    }
-
+fn write(next: Cluster, changes: &mut Vec<Change>) {
     // The request may write the cluster already.
     for change in changes.iter_mut().rev() {
         if let Change::Put {
-            object: Object::Cluster(next),
+            object: Object::Cluster(written),
             ..
         } = change
         {
-            Arc::make_mut(next).route_guards = guards;
+            let written = Arc::make_mut(written);
+            written.route_guards = next.route_guards;
+            written.port_guards = next.port_guards;
             return;
         }
     }
-    changes.push(Change::update(Cluster {
-        route_guards: guards,
-        ..Cluster::clone(cluster)
-    }));
+    changes.push(Change::update(next));
+}
+
+fn pairs<'a>(store: &'a Store, request: &ControlRequest, changes: &'a [Change]) -> Vec<Pair<'a>> {
+    let present = |name: &str| store.service_by_name(name).map(|one| &one.spec);
+    let mut pairs = Vec::new();
+    for object in objects(changes) {
+        match (object, request) {
+            (Object::Service(service), _) => {
+                let old = store.service(service.id).map(|one| &one.spec);
+                pairs.push((old, (!service.pending_delete).then_some(&service.spec)));
+            }
+            (
+                Object::Stack(stack),
+                ControlRequest::DeployStack(_) | ControlRequest::RollbackStack { .. },
+            ) => {
+                let specs = stack.revision.spec.services.values().map(|one| &one.spec);
+                pairs.extend(specs.map(|spec| (present(&spec.name), Some(spec))));
+            }
+            _ => {}
+        }
+    }
+    pairs
 }
 
 fn objects(changes: &[Change]) -> impl Iterator<Item = &Object> {
@@ -111,41 +240,4 @@ fn content<'a>(
         _ => None,
     });
     Some(&new.or_else(|| store.secret(wanted.id))?.spec.data[..])
-}
-
-/// Returns the specs whose routes the sender has chosen. An update of something else only passes them on.
-fn choices<'a>(
-    store: &Store,
-    request: &ControlRequest,
-    object: &'a Object,
-) -> Vec<&'a ServiceSpec> {
-    match (object, request) {
-        (Object::Service(new), _) => {
-            let is_update = matches!(request, ControlRequest::UpdateService { .. });
-            // An update without any difference confirms the routes as they are.
-            let is_chosen = store.service(new.id).is_none_or(|old| {
-                old.spec.routes != new.spec.routes
-                    || old.spec.task.container.secrets != new.spec.task.container.secrets
-                    || is_update && is_same(&old.spec, &new.spec)
-            });
-            Vec::from_iter(is_chosen.then_some(&new.spec))
-        }
-        (
-            Object::Stack(stack),
-            ControlRequest::DeployStack(_) | ControlRequest::RollbackStack { .. },
-        ) => Vec::from_iter(stack.revision.spec.services.values().map(|one| &one.spec)),
-        _ => Vec::new(),
-    }
-}
-
-fn removed<'a>(store: &'a Store, request: &ControlRequest) -> Vec<&'a Arc<Service>> {
-    match request {
-        ControlRequest::RemoveService(id) => Vec::from_iter(store.service(*id)),
-        ControlRequest::RemoveStack(name) => {
-            let is_member =
-                |one: &&Arc<Service>| one.spec.labels.get(NAMESPACE_LABEL) == Some(name);
-            store.routed_services().filter(is_member).collect()
-        }
-        _ => Vec::new(),
-    }
 }

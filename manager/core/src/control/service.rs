@@ -157,7 +157,7 @@ pub(super) fn update(
     let (spec, mut warnings) = storable(store, spec);
     let (spec, scaling_warning) = revision::for_update(&spec, &service.spec);
     warnings.extend(scaling_warning);
-    warnings.extend(lifted::warnings(&service.spec, &spec));
+    warnings.extend(lifted::warnings(&service.spec, &spec, store.level()));
     warnings.extend(crate::volumes::names::warnings(&service.spec, &spec));
     revision::check_growth(store, service, &spec, now)?;
     let updated = revision::update(store, service, spec, now);

@@ -16,13 +16,13 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::control::StackRequest;
+use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::id::IdSource;
 use shoal_proto::object::stack::StackSpec;
 use shoal_proto::time::Timestamp;
 
-use super::{Planned, Reply, resource, service};
+use super::{Planned, Reply, resource, route_guards, service};
 use crate::services::stack::{Action, Begun, Target, begin, remove_services};
 use crate::store::Store;
 use crate::store::change::{Change, Expect, Object, ObjectKey};
@@ -41,6 +41,31 @@ pub struct Preview {
     pub warnings: Vec<String>,
     /// The store in which all services have their new specs.
     pub after: Store,
+    changes: Vec<Change>,
+}
+
+impl Preview {
+    /// Adds the warnings about guards, which depend on the sender. Fails as the deployment would.
+    pub fn with_guards(
+        mut self,
+        store: &Store,
+        request: StackRequest,
+        author: &str,
+    ) -> Result<Self, Failure> {
+        let request = ControlRequest::DeployStack(Box::new(request));
+        let mut planned = Planned {
+            changes: std::mem::take(&mut self.changes),
+            reply: Reply::Stack {
+                revision: 0,
+                warnings: Vec::new(),
+            },
+        };
+        route_guards::note(store, &request, author, &mut planned)?;
+        if let Reply::Stack { warnings, .. } = planned.reply {
+            self.warnings.extend(warnings);
+        }
+        Ok(self)
+    }
 }
 
 pub fn not_found(name: &str) -> Failure {
@@ -222,7 +247,9 @@ pub fn preview(
 
     let room = room::measure(&begun.after, &request.name, ids, now, is_abandoned)?;
     begun.warnings.extend(room.warnings);
+    batch.changes.extend(begun.changes);
     Ok(Preview {
+        changes: batch.changes,
         shortages: room.shortages,
         resources: batch.effects,
         services: begun.actions,

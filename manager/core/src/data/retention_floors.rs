@@ -126,6 +126,7 @@ mod tests {
                 id: old.id,
                 version: old.meta.version,
                 spec,
+                edit: None,
             },
             None => ControlRequest::CreateService(spec),
         };

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use shoal_proto::network::route::{
     Guard, HTTP_PORT, HTTPS_PORT, KeyPair, OwnCertificate, Private, Route, is_below, is_local,
-    parse_users,
 };
 use shoal_proto::object::{Node, Secret, Service};
-use shoal_proto::spec::{Protocol, SecretReference, ServiceSpec};
+use shoal_proto::spec::{Protocol, ServiceSpec};
 use shoal_proto::syntax::text::mend_pem;
 use strum::IntoStaticStr;
 
 use crate::store::Store;
 use crate::store::constraint;
+pub use crate::store::guards::{guard_of, secret_named};
 
 /// The ports that the serving nodes open.
 pub(crate) const WEB_PORTS: [(Protocol, u16); 2] =
@@ -84,44 +84,22 @@ fn own_pair(store: &Store, spec: &ServiceSpec, own: &OwnCertificate) -> Option<K
     })
 }
 
-/// Returns the guard that the options of a route describe. `content` returns the data of a secret. A secret that is
-/// missing or unusable gives a guard without passwords, which admits nobody.
-pub fn guard_of<'a>(
-    spec: &ServiceSpec,
-    route: &Route,
-    content: impl Fn(&SecretReference) -> Option<&'a [u8]>,
-) -> Guard {
-    let users = |name: &String| {
-        let file = secret_named(spec, name).and_then(&content);
-        file.and_then(|file| parse_users(file).ok())
-            .unwrap_or_default()
-    };
-    Guard {
-        allowed: route.allowed.clone(),
-        users: route.password.as_ref().map(users),
-    }
-}
-
-/// Returns the guard that the nodes enforce. An admin's guard also holds after an automatic rollback to a spec
-/// without it, which a deployer could bring about.
+/// Returns the guard that the nodes enforce. A stored guard also holds for a spec without it.
 pub fn enforced_guard(store: &Store, spec: &ServiceSpec, route: &Route) -> Guard {
-    let own = guard_of(spec, route, |one| {
-        Some(&store.secret(one.id)?.spec.data[..])
-    });
-    match store.admins_guard(&route.host, &route.path) {
-        Some(admins) if !own.is_as_strict_as(admins) => admins.clone(),
-        _ => own,
-    }
+    store
+        .own_guard(spec, route)
+        .at_least(&store.stored_guard(&route.host, &route.path))
+        .at_least(&store.admins_guard(&route.host, &route.path))
 }
 
 /// Returns whether the nodes enforce a guard on any path of a host.
 pub fn has_guard(store: &Store, host: &str) -> bool {
     let mut routes = store.routes_of_host(host).map(|(_, route)| route);
-    store.admins_guards(host).next().is_some() || routes.any(Route::is_guarded)
+    store.guarded_paths(host).next().is_some() || routes.any(Route::is_guarded)
 }
 
-/// Returns the routes that the nodes serve for a service. If a deployer has removed the route of an admin's guard, its
-/// requests would fall to a shorter route. So that one gets a copy at the guard's path.
+/// Returns the routes that the nodes serve for a service. If a guard has outlasted its route, the requests would fall
+/// to a shorter route. So that one gets a copy at the guard's path.
 pub fn enforced_routes(store: &Store, spec: &ServiceSpec) -> Vec<Route> {
     let mut routes = spec.routes.clone();
     for route in &spec.routes {
@@ -131,10 +109,7 @@ pub fn enforced_routes(store: &Store, spec: &ServiceSpec) -> Vec<Route> {
                 .map(|(_, one)| one)
                 .filter(|one| one.host == route.host)
         };
-        for (path, _) in store
-            .admins_guards(&route.host)
-            .filter(|(_, guard)| !guard.is_open())
-        {
+        for path in store.guarded_paths(&route.host) {
             let above = of_host().filter(|one| is_below(path, &one.path));
             if above.max_by_key(|one| one.path.len()) == Some(route) && route.path != *path {
                 routes.push(Route {
@@ -147,11 +122,4 @@ pub fn enforced_routes(store: &Store, spec: &ServiceSpec) -> Vec<Route> {
         }
     }
     routes
-}
-
-/// Returns the secret that an option of a route names. A stack gives its secrets longer names, but keeps their targets.
-pub fn secret_named<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a SecretReference> {
-    let secrets = || spec.task.container.secrets.iter();
-    let by_target = secrets().find(|secret| secret.target.name == name);
-    by_target.or_else(|| secrets().find(|secret| secret.name == name))
 }

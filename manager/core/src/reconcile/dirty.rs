@@ -31,6 +31,7 @@ impl Dirty {
                 (Some(Object::Cluster(before)), Some(Object::Cluster(after)))
                     if before.spec == after.spec
                         && before.recovery == after.recovery
+                        && before.port_guards == after.port_guards
                         && before.level == after.level => {}
                 (_, Some(Object::Cluster(_))) => dirty.everything = true,
                 (before, Some(Object::Node(after))) => {

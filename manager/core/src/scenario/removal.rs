@@ -64,6 +64,7 @@ fn a_service_that_is_going_cannot_be_changed_or_removed_again() {
         id: web,
         version: service.meta.version,
         spec: Box::new(service.spec.clone()),
+        edit: None,
     };
     for request in [ControlRequest::RemoveService(web), update] {
         let failure = world.request(request).expect_err("refused");

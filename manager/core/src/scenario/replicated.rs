@@ -214,6 +214,7 @@ fn modes_and_names_cannot_be_changed() {
                 id: web,
                 version,
                 spec: Box::new(spec),
+                edit: None,
             })
             .unwrap_err();
         assert_eq!(failure.message, expected);

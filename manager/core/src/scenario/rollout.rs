@@ -44,8 +44,13 @@ impl World {
         let version = service.meta.version;
         let mut spec = Box::new(service.spec.clone());
         spec.mode = ServiceMode::Replicated { replicas };
-        self.request(ControlRequest::UpdateService { id, version, spec })
-            .map(drop)
+        self.request(ControlRequest::UpdateService {
+            id,
+            version,
+            spec,
+            edit: None,
+        })
+        .map(drop)
     }
 }
 

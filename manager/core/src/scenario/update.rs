@@ -646,6 +646,7 @@ fn stale_updates_are_refused() {
         id: web,
         version: service.meta.version,
         spec: Box::new(service.spec.clone()),
+        edit: None,
     };
     let failure = world.request(request).expect_err("stale");
     assert_eq!(

@@ -7,6 +7,7 @@
 
 pub(super) mod first_release;
 pub(super) mod former_homes;
+mod guards;
 pub(super) mod homes;
 mod inert;
 mod raise;

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
 use shoal_proto::id::{CertificateId, ServiceId};
-use shoal_proto::network::route::{Guard, Route, RoutingSpec, is_below};
+use shoal_proto::network::route::{Route, RoutingSpec};
 use shoal_proto::object::Service;
 use shoal_proto::object::certificate::Certificate;
 use shoal_proto::spec::{ClusterSpec, dashboard};
@@ -114,20 +114,6 @@ impl Store {
             .filter_map(|(_, id)| self.route_owner(*id))
             .flat_map(|service| service.spec.routes.iter().map(move |one| (service, one)))
             .filter(move |(_, route)| route.hosts().any(|own| own == host))
-    }
-
-    /// Returns the guards that admins have given to the paths of a host. A path comes before those below it.
-    pub fn admins_guards(&self, host: &str) -> impl Iterator<Item = (&String, &Guard)> + use<'_> {
-        let of_host = self.cluster().and_then(|one| one.route_guards.get(host));
-        of_host.into_iter().flatten()
-    }
-
-    /// Returns the guard that an admin has given to a path, or else to the nearest one above it.
-    pub fn admins_guard(&self, host: &str, path: &str) -> Option<&Guard> {
-        let above = self
-            .admins_guards(host)
-            .filter(|(own, _)| is_below(path, own));
-        above.last().map(|(_, guard)| guard)
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {

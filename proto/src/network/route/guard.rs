@@ -1,15 +1,16 @@
-//! The options `allow` and `password`, in the form in which proxies enforce them.
+//! The options `allow` and `password`, in the form in which the cluster stores them and proxies enforce them.
 //!
 //! ## Design notes
 //! Each route of a host with a guard travels with [`CLOSED_PATH`], and has its real path in a [`Gate`], beside the
 //! guard. A program that drops the guard drops the path, too, and so never serves the route to everybody.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::Private;
+use super::{Private, is_below};
 
 /// A path that no request can have.
 pub const CLOSED_PATH: &str = "/#";
@@ -39,6 +40,72 @@ pub struct Gate {
     pub guard: Guard,
 }
 
+/// The guard of a host and a path, which the cluster stores beside the specs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredGuard {
+    pub allowed: Vec<IpNet>,
+    pub users: Option<Users>,
+    /// Whether shorter paths supply the options that this one lacks. Only an admin or an upgrade ends that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inherits: bool,
+    /// Whether no admin has chosen the options, so that a deployer can lift them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_deployers: bool,
+    /// Whether a file has had `allow`, and so lifts the option by dropping it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_allow_in_file: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_password_in_file: bool,
+}
+
+/// The guards of one host by their paths. A path comes before those below it.
+pub type HostGuards = BTreeMap<String, StoredGuard>;
+
+impl StoredGuard {
+    pub fn guard(&self) -> Guard {
+        Guard {
+            allowed: self.allowed.clone(),
+            users: self.users.clone(),
+        }
+    }
+
+    pub fn has_options(&self) -> bool {
+        !self.allowed.is_empty() || self.users.is_some()
+    }
+
+    /// Returns whether the path would have the same guard without this record.
+    pub fn is_needless(&self) -> bool {
+        self.inherits && !self.has_options()
+    }
+}
+
+/// Returns the guard of a path. Each option comes from the nearest guard at or above the path that `counts`.
+pub fn guard_at(guards: &HostGuards, path: &str, counts: fn(&StoredGuard) -> bool) -> Guard {
+    let mut found = Guard::default();
+    for (_, stored) in guards.iter().filter(|(own, _)| is_below(path, own)) {
+        if !stored.inherits {
+            found = Guard::default();
+        }
+        if counts(stored) && !stored.allowed.is_empty() {
+            found.allowed.clone_from(&stored.allowed);
+        }
+        if counts(stored) && stored.users.is_some() {
+            found.users.clone_from(&stored.users);
+        }
+    }
+    found
+}
+
+/// Writes the options as a route has them, without the users.
+impl fmt::Display for Guard {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words = Vec::from_iter(self.allowed.iter().map(|one| format!("allow={one}")));
+        words.extend(self.users.is_some().then(|| "password".to_owned()));
+        formatter.write_str(&words.join(","))
+    }
+}
+
 impl Guard {
     pub fn is_open(&self) -> bool {
         self.allowed.is_empty() && self.users.is_none()
@@ -50,14 +117,31 @@ impl Guard {
 
     /// Returns whether this guard refuses every visitor that `other` refuses.
     pub fn is_as_strict_as(&self, other: &Self) -> bool {
+        self.has_addresses_within(other) && self.has_users_within(other)
+    }
+
+    /// Returns this guard with the options of `floor` in place of those that are looser or missing.
+    pub fn at_least(mut self, floor: &Self) -> Self {
+        if !self.has_addresses_within(floor) {
+            self.allowed.clone_from(&floor.allowed);
+        }
+        if !self.has_users_within(floor) {
+            self.users.clone_from(&floor.users);
+        }
+        self
+    }
+
+    fn has_addresses_within(&self, other: &Self) -> bool {
         let is_inside = |own: &IpNet| other.allowed.iter().any(|wider| wider.contains(own));
-        let has_addresses = !self.allowed.is_empty() && self.allowed.iter().all(is_inside);
-        let has_users = match (&self.users, &other.users) {
+        other.allowed.is_empty() || !self.allowed.is_empty() && self.allowed.iter().all(is_inside)
+    }
+
+    fn has_users_within(&self, other: &Self) -> bool {
+        match (&self.users, &other.users) {
             (_, None) => true,
             (None, Some(_)) => false,
             (Some(own), Some(all)) => own.iter().all(|(name, hash)| all.get(name) == Some(hash)),
-        };
-        (other.allowed.is_empty() || has_addresses) && has_users
+        }
     }
 }
 

@@ -11,8 +11,8 @@ const MAX_ROUTES: usize = 100;
 const MAX_REDIRECTED: usize = 20;
 const MAX_ALLOWED: usize = 256;
 const MAX_PATH_BYTES: usize = 1024;
-const OPTIONS: &str = "strip-prefix, h2c, sticky, allow=SUBNET, password=SECRET, redirect-from=HOST, \
-                       certificate=SECRET and key=SECRET";
+const OPTIONS: &str = "strip-prefix, h2c, sticky, allow=SUBNET, password=SECRET, open, \
+                       redirect-from=HOST, certificate=SECRET and key=SECRET";
 
 /// Returns the routes, or the cause of the refusal as text for users.
 pub fn parse_routes(text: &str) -> Result<Vec<Route>, String> {
@@ -116,6 +116,7 @@ fn set_option(route: &mut Route, word: &str) -> Result<(), String> {
         None if word == "strip-prefix" => route.strips_prefix = true,
         None if word == "h2c" => route.uses_http2 = true,
         None if word == "sticky" => route.is_sticky = true,
+        None if word == "open" => route.is_open = true,
         Some(("allow", text)) => {
             let refusal = || format!("{text:?} is not an address or a subnet such as 10.0.0.0/8");
             route.allowed.push(parse_subnet(text).ok_or_else(refusal)?);

@@ -189,6 +189,7 @@ impl Run {
                 id: vault.id,
                 version: vault.meta.version,
                 spec,
+                edit: None,
             }
         })
         .await

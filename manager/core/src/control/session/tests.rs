@@ -1,5 +1,5 @@
 use shoal_proto::control::ControlRequest;
-use shoal_proto::network::route::{Guard, parse_routes};
+use shoal_proto::network::route::{StoredGuard, parse_routes};
 use shoal_proto::object::User;
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::spec::dashboard::SERVICE;
@@ -158,16 +158,16 @@ fn the_host_of_the_dashboard_serves_nothing_else() {
 fn the_guard_of_a_former_route_does_not_replace_that_of_the_dashboard() {
     let mut world = world();
     let mut cluster = cluster_of(&world.store).unwrap();
-    let guard = Guard {
+    let guard = StoredGuard {
         users: Some(Default::default()),
-        ..Guard::default()
+        ..StoredGuard::default()
     };
     let of_host = [("/".to_owned(), guard)].into();
     cluster.route_guards.insert("a.test".to_owned(), of_host);
     world.apply(&[Change::update(cluster)]);
 
     serve(&mut world, "a.test").unwrap();
-    assert_eq!(world.store.admins_guards("a.test").count(), 0);
+    assert_eq!(world.store.guards_of_host("a.test").len(), 0);
 }
 
 #[test]

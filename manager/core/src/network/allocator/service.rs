@@ -11,6 +11,7 @@ use super::{allocate_address, former_networks, free_address, grown, is_managed, 
 use crate::network::hosts::cluster_ports;
 use crate::store::change::ServicePatch;
 use crate::store::draft::Draft;
+use crate::store::guards::stored_scopes;
 use crate::store::{AUTOMATIC_PORTS, Store, ingress_ports};
 
 /// Updates the endpoint of a service to match its spec, as far as addresses and ports are
@@ -176,6 +177,24 @@ fn serves(have: &PortConfig, wanted: &PortConfig) -> bool {
         }
 }
 
+/// Returns the ports of the spec. Those without scopes get the stored ones. A deployment stores its guards before its
+/// steps, so an open port waits for its new spec, and its tasks are replaced only once.
+fn guarded_ports(store: &Store, service: &Service) -> Vec<PortConfig> {
+    let mut ports = service.spec.endpoint.ports.clone();
+    let Some(cluster) = store.cluster() else {
+        return ports;
+    };
+
+    for port in ports.iter_mut().filter(|port| port.scopes.is_empty()) {
+        let scopes = stored_scopes(cluster, &service.spec.name, port);
+        let is_open = |have: &PortConfig| have.scopes.is_empty() && serves(have, port);
+        if !scopes.is_empty() && !service.endpoint.ports.iter().any(is_open) {
+            port.scopes = scopes.to_vec();
+        }
+    }
+    ports
+}
+
 /// Returns the ports of the spec with their published port numbers. A port is left out if no number
 /// is free for it.
 fn wanted_ports(
@@ -184,7 +203,7 @@ fn wanted_ports(
     reasons: &mut Vec<String>,
 ) -> Vec<PortConfig> {
     let have = &service.endpoint.ports;
-    let wanted = &service.spec.endpoint.ports;
+    let wanted = &guarded_ports(&draft.store, service);
     let pairs = || have.iter().zip(wanted);
     if have.len() == wanted.len() && pairs().all(|(have, wanted)| serves(have, wanted)) {
         let numbered = |(have, wanted): (&PortConfig, &PortConfig)| PortConfig {

@@ -37,6 +37,7 @@ impl Site {
             id: self.db,
             version: service.meta.version,
             spec,
+            edit: None,
         })
     }
 }

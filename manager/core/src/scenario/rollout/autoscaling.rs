@@ -59,6 +59,7 @@ impl Web {
             id: self.id,
             version: service.meta.version,
             spec,
+            edit: None,
         });
         match answer.unwrap() {
             ControlResponse::Service(_, warnings) => warnings.join("\n"),

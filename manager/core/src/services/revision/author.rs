@@ -122,6 +122,7 @@ mod tests {
             id: service.id,
             version: service.meta.version,
             spec,
+            edit: None,
         };
         send(world, author, &request);
     }

@@ -336,7 +336,10 @@ impl Begun {
 
         if let Some(present) = present {
             let new = &difference.service.spec;
-            let all = [lifted::warnings, names::warnings].map(|find| find(&present.spec, new));
+            let all = [
+                lifted::warnings(&present.spec, new, self.after.level()),
+                names::warnings(&present.spec, new),
+            ];
             for warning in all.concat() {
                 self.warnings.push(format!("service {name}: {warning}"));
             }

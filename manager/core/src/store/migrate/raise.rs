@@ -9,7 +9,7 @@ use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::ServiceSpec;
 
 use super::first_release::has_newer_fields;
-use super::{inert, since};
+use super::{guards, inert, since};
 use crate::store::Store;
 use crate::store::change::{Change, Expect, NodePatch};
 use crate::store::newer::specs_of;
@@ -77,6 +77,9 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
         let floors =
             specs.filter_map(|spec| Some((spec.name.to_ascii_lowercase(), spec.backup.keep?)));
         raised.retention_floors = floors.collect();
+    }
+    if Feature::Guards.is_in(level) && !store.allows(Feature::Guards) {
+        guards::store_all(store, &mut raised);
     }
 
     let may_differ = store.level() == FIRST_LEVEL;

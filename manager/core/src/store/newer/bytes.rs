@@ -10,7 +10,7 @@ use shoal_proto::extension::Extended;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::{FIRST_LEVEL, LEVEL, OLDEST_LEVEL};
 use shoal_proto::network::encryption::TunnelEnd;
-use shoal_proto::network::route::{AcmeSpec, RoutingSpec, parse_routes};
+use shoal_proto::network::route::{AcmeSpec, RoutingSpec, StoredGuard, parse_routes};
 use shoal_proto::network::subnets::Subnet;
 use shoal_proto::object::ailment::Ailments;
 use shoal_proto::object::backup::check::{Checks, Inspection};
@@ -57,11 +57,8 @@ fn cluster() -> Object {
     });
     cluster.backup_targets.insert("shelf".into(), target());
     cluster.retention_floors = [("db".into(), Retention::default())].into();
-    cluster.route_guards = [(
-        "a.test".into(),
-        [("/api".into(), Default::default())].into(),
-    )]
-    .into();
+    cluster.route_guards = [("a.test".into(), [("/api".into(), guard())].into())].into();
+    cluster.port_guards = [("db".into(), vec![Default::default()])].into();
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
@@ -94,6 +91,16 @@ fn cluster() -> Object {
         ..RootRotation::default()
     });
     cluster.into()
+}
+
+fn guard() -> StoredGuard {
+    StoredGuard {
+        inherits: true,
+        is_deployers: true,
+        is_allow_in_file: true,
+        is_password_in_file: true,
+        ..StoredGuard::default()
+    }
 }
 
 fn node() -> Object {
@@ -165,7 +172,7 @@ fn service() -> Object {
         copies: 1,
         copy_period: Some(Duration::from_secs(10)),
     };
-    let route = "a.test/api:80,certificate=site,sticky,allow=10.0.0.0/8,password=staff";
+    let route = "a.test/api:80,certificate=site,sticky,allow=10.0.0.0/8,password=staff,open";
     service.spec.routes = parse_routes(route).unwrap();
     service.spec.promotes_itself = true;
     service.spec.failure_percent = Some(1);

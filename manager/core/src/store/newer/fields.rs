@@ -63,6 +63,16 @@ impl Restrict for Object {
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
         self.spec.reset_extensions_above(level);
+        if !Feature::Guards.is_in(level) {
+            self.port_guards.clear();
+            let hosts = self.route_guards.values_mut();
+            for stored in hosts.flat_map(|of_host| of_host.values_mut()) {
+                stored.inherits = false;
+                stored.is_deployers = false;
+                stored.is_allow_in_file = false;
+                stored.is_password_in_file = false;
+            }
+        }
     }
 }
 
@@ -91,6 +101,9 @@ impl Restrict for Stack {
 impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         self.reset_extensions_above(level);
+        if !Feature::Guards.is_in(level) {
+            self.routes.iter_mut().for_each(|one| one.is_open = false);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::{Below, Extended};
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 
@@ -15,6 +16,10 @@ pub fn check_service(
     own: Option<&Service>,
     store: &Store,
 ) -> Result<(), Failure> {
+    if spec.routes.iter().any(|route| route.is_open) {
+        store.require(Feature::Guards, "the option open of a route")?;
+    }
+
     let stored = own.map(|own| &own.spec);
     let previous = own.and_then(|own| own.previous_spec.as_deref());
     settings(spec, &[stored, previous], store)
