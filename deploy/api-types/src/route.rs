@@ -28,6 +28,9 @@ pub struct RouteEntry {
     pub service_id: String,
     /// The port of the tasks.
     pub port: u16,
+    /// The guard that the nodes enforce, such as `allow=10.0.0.0/8,password`; empty for an open route.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub guard: String,
     pub running_tasks: u64,
     pub desired_tasks: u64,
     /// `None` for a route without TLS.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_manager_core::dispatch::dashboard_nodes;
 use shoal_manager_core::network::certificates::{Status, Statuses};
+use shoal_manager_core::network::routes::{enforced_guard, enforced_routes};
 use shoal_manager_core::report::health::TaskCounts;
 use shoal_manager_core::store::Store;
 use shoal_operations::{certificates, requests};
@@ -85,6 +86,10 @@ fn entries(store: &Store, service: &Service, hosts: &Statuses) -> Vec<model::Rou
             service: service.spec.name.clone(),
             service_id: service.id.to_string(),
             port: route.port,
+            guard: match is_redirect {
+                true => String::new(),
+                false => enforced_guard(store, &service.spec, route).to_string(),
+            },
             running_tasks: tasks.running,
             desired_tasks: tasks.desired,
             certificate: status.map(certificate),
@@ -92,7 +97,7 @@ fn entries(store: &Store, service: &Service, hosts: &Statuses) -> Vec<model::Rou
     };
 
     let mut entries = Vec::new();
-    for route in &service.spec.routes {
+    for route in &enforced_routes(store, &service.spec) {
         entries.extend(route.hosts().map(|host| entry(route, host)));
     }
     entries

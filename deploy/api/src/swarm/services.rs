@@ -12,7 +12,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::store::newer::specs;
 use shoal_operations::admission::Digests;
 use shoal_operations::rights::inherits_login;
-use shoal_proto::control::{ControlRequest, ControlResponse, EndedTask};
+use shoal_proto::control::{ControlRequest, ControlResponse, Edit, EndedTask};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{Service, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceSpec};
@@ -289,7 +289,12 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             };
             let known = known.filter(|known| inherits_login(&request.caller, &spec, known));
             add_credentials(&mut spec, request.header(AUTH_HEADER), known);
-            ControlRequest::UpdateService { id, version, spec }
+            ControlRequest::UpdateService {
+                id,
+                version,
+                spec,
+                edit: edit(&request),
+            }
         }
         "previous" => ControlRequest::RollbackService { id, version },
         other => {
@@ -316,6 +321,19 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     }
 }
 
+/// `service update` of both command lines refers to the stored spec for its login. Tools that deploy files do not.
+fn edit(request: &Request) -> Option<Edit> {
+    (request.query.text("registryAuthFrom") == "spec").then(|| Edit {
+        lifted: request
+            .query
+            .get("lift")
+            .into_iter()
+            .flat_map(|all| all.split(','))
+            .map(str::to_owned)
+            .collect(),
+    })
+}
+
 /// `POST /shoal/v1/services/{id}/restart` makes a forced update, for clients that cannot send the spec back unchanged.
 pub(crate) async fn restart(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
@@ -328,6 +346,7 @@ pub(crate) async fn restart(context: Arc<Context>, request: Request) -> Answer {
         id: service.id,
         version: service.meta.version,
         spec,
+        edit: None,
     };
     match cluster.revise(&request, change).await? {
         ControlResponse::Service(_, warnings) => json(&serde_json::json!({ "Warnings": warnings })),

@@ -53,8 +53,10 @@ pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer 
     let mut ids = context.entropy.clone();
     let client = CancellationToken::new();
     let _leaves = client.clone().drop_guard();
+    let author = request.caller.name();
     let work = move || {
         let found = preview(&store, &wanted, &mut ids, now, &|| client.is_cancelled());
+        let found = found.and_then(|found| found.with_guards(&store, wanted, &author));
         found.map(|found| plan::shown(&store, found))
     };
     let mut shown = blocking::run(work)

@@ -31,8 +31,10 @@ const LISTING: Listing = Listing {
         ("ExpiresAt", "EXPIRES AT"),
         ("RenewsAt", "RENEWS AT"),
         ("Message", "MESSAGE"),
+        ("Guard", "GUARD"),
     ],
-    table: "{{.Route}}\t{{.Service}}\t{{.Target}}\t{{.Tasks}}\t{{.Certificate}}\t{{.Expires}}",
+    table: "{{.Route}}\t{{.Service}}\t{{.Target}}\t{{.Tasks}}\t{{.Certificate}}\t{{.Expires}}\t\
+            {{.Guard}}",
     quiet: "{{.Route}}",
 };
 
@@ -147,6 +149,7 @@ fn route_row(route: &RouteEntry, now: Timestamp) -> anyhow::Result<Row> {
         ("ExpiresAt", certificate.expires_at.unwrap_or_default()),
         ("RenewsAt", certificate.renews_at.unwrap_or_default()),
         ("Message", certificate.message),
+        ("Guard", route.guard.clone()),
     ]))
 }
 
@@ -178,7 +181,7 @@ mod tests {
         typed(json!([
             {"URL": "https://a.test", "Host": "a.test", "Service": "web", "Port": 80, "RunningTasks": 2, "DesiredTasks": 3, "Certificate": failing},
             {"URL": "https://b.test", "Host": "b.test", "Service": "web", "RedirectsTo": "a.test", "RunningTasks": 2, "DesiredTasks": 3, "Certificate": failing},
-            {"URL": "http://c.test/x", "Host": "c.test", "Service": "api", "Port": 81, "DesiredTasks": 1},
+            {"URL": "http://c.test/x", "Host": "c.test", "Service": "api", "Port": 81, "Guard": "password", "DesiredTasks": 1},
         ]))
     }
 
@@ -191,10 +194,10 @@ mod tests {
         assert_eq!(
             Vec::from_iter(table.lines().map(str::trim_end)),
             [
-                "ROUTE             SERVICE   TARGET               TASKS     CERTIFICATE   EXPIRES",
+                "ROUTE             SERVICE   TARGET               TASKS     CERTIFICATE   EXPIRES     GUARD",
                 "https://a.test    web       port 80              2/3       failing       in 3 days",
                 "https://b.test    web       redirect to a.test   2/3       failing       in 3 days",
-                "http://c.test/x   api       port 81              0/1       none",
+                "http://c.test/x   api       port 81              0/1       none                      password",
             ]
         );
     }

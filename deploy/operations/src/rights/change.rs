@@ -88,6 +88,7 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
             id,
             spec,
             version: _,
+            edit: _,
         } => {
             let (scope, present) = deployer.service(*id)?;
             service(scope, spec, Some(&present.spec), None)

@@ -48,6 +48,7 @@ fn looks_alike(held: &Route, route: &Route) -> bool {
         // See `guards`.
         allowed: _,
         password: _,
+        is_open: _,
     } = route;
     *host == held.host
         && *path == held.path

@@ -44,6 +44,7 @@ impl RollbackArgs {
                 rollback: true,
                 login: None,
                 message: self.message.message,
+                lifted: Vec::new(),
             };
             send(context, &service, service.spec.clone(), options).await?;
         }

@@ -11,7 +11,8 @@ pub(super) fn of(labels: &Labels) -> Vec<Route> {
     routes.unwrap_or_default()
 }
 
-/// Applies `--route-rm`, and then `--route-add`. An added route replaces the one with its host and path.
+/// Applies `--route-rm`, and then `--route-add`. An added route replaces the one with its host and path, but
+/// keeps the guards that it does not name, unless it is `open`.
 pub(super) fn change(
     labels: &mut Labels,
     added: &[String],
@@ -40,7 +41,7 @@ pub(super) fn change(
     for text in added {
         for route in parse(text).context("invalid --route-add")? {
             match routes.iter_mut().find(|old| old.has_place_of(&route)) {
-                Some(old) => *old = route,
+                Some(old) => *old = with_guards(route, old),
                 None => routes.push(route),
             }
         }
@@ -54,6 +55,24 @@ pub(super) fn change(
         );
     }
     Ok(())
+}
+
+fn with_guards(mut route: Route, old: &Route) -> Route {
+    if !route.is_open {
+        if route.allowed.is_empty() {
+            route.allowed.clone_from(&old.allowed);
+        }
+        route.password = route.password.or_else(|| old.password.clone());
+    }
+    route
+}
+
+/// Returns the places whose guards the flags lift, also if the spec lacks them. [`change`] refuses invalid flags.
+pub(super) fn lifted(added: &[String], removed: &[String]) -> Vec<String> {
+    let added = added.iter().filter_map(|text| parse_routes(text).ok());
+    let opened = added.flatten().filter(|route| route.is_open);
+    let all = opened.chain(removed.iter().filter_map(|text| place(text).ok()));
+    Vec::from_iter(all.map(|route| format!("{}{}", route.host, route.path)))
 }
 
 /// Reads `HOST[/PATH]`. A scheme, a port and options are ignored, so that the text that added a route removes it.
@@ -82,6 +101,7 @@ pub(super) fn written(route: &Route) -> String {
         is_sticky,
         allowed,
         password,
+        is_open,
     } = route;
 
     let scheme = if *is_plain { "http://" } else { "" };
@@ -91,6 +111,7 @@ pub(super) fn written(route: &Route) -> String {
     words.extend(is_sticky.then(|| "sticky".to_owned()));
     words.extend(allowed.iter().map(|subnet| format!("allow={subnet}")));
     words.extend(password.iter().map(|secret| format!("password={secret}")));
+    words.extend(is_open.then(|| "open".to_owned()));
     words.extend(
         redirected
             .iter()
@@ -121,6 +142,29 @@ mod tests {
         let present = format!("{kept}\na.test:81,h2c\nc.test:82\n");
         let label = changed(&present, "http://A.test:90 d.test:91", "c.test").unwrap();
         assert_eq!(label, Some(format!("{kept} http://a.test:90 d.test:91")));
+    }
+
+    #[test]
+    fn an_added_route_keeps_the_guards_that_it_does_not_name() {
+        let present = "a.test:80,allow=10.0.0.0/8,password=p";
+        for (added, removed, expected) in [
+            ("a.test:81", "", "a.test:81,allow=10.0.0.0/8,password=p"),
+            (
+                "a.test:80,password=q",
+                "",
+                "a.test:80,allow=10.0.0.0/8,password=q",
+            ),
+            ("a.test:80,open", "", "a.test:80,open"),
+            ("a.test:80", "a.test", "a.test:80"),
+        ] {
+            assert_eq!(changed(present, added, removed).unwrap().unwrap(), expected);
+        }
+
+        let added = ["a.test/api:80,open b.test:80".to_owned()];
+        assert_eq!(
+            lifted(&added, &["c.test".to_owned()]),
+            ["a.test/api", "c.test"]
+        );
     }
 
     #[test]

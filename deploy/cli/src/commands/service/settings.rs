@@ -4,7 +4,7 @@ use clap::Args;
 use shoal_api_types::Labels;
 use shoal_proto::extension::backups::{BACKUP, VOLUME_COPIES};
 use shoal_proto::extension::host::SECURITY_OPT;
-use shoal_proto::extension::ports::{PUBLISH_ON, merge_publish_on};
+use shoal_proto::extension::ports::{PUBLISH_ON, lifted_ports, merge_publish_on};
 use shoal_proto::spec::{Cover, ServiceSpec};
 
 use crate::commands::container::body::security_option;
@@ -32,6 +32,19 @@ impl ServiceSettings {
             backups: is_off(BACKUP, str::is_empty),
             copies: is_off(VOLUME_COPIES, |value| matches!(value.trim(), "" | "0")),
         }
+    }
+
+    /// Returns the words for the ports that the flags open on all addresses.
+    pub(super) fn lifted_ports(&self) -> Vec<String> {
+        let given = self
+            .flags
+            .given
+            .iter()
+            .filter(|(label, _)| label.as_str() == PUBLISH_ON);
+        given
+            .flat_map(|(_, value)| lifted_ports(value))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Sets the label of each given flag. An empty value removes the label.

@@ -12,6 +12,7 @@ use shoal_api_types::{
 use shoal_cli_client::context::Context;
 use shoal_cli_client::credentials::AUTH_HEADER;
 use shoal_cli_client::escape;
+use shoal_proto::extension::ports::{ALL_PORTS, PUBLISH_ON};
 use shoal_render::output;
 
 use super::create::{Resolved, with_tag};
@@ -198,6 +199,7 @@ impl UpdateArgs {
                 rollback: self.rollback,
                 login,
                 message: self.message.message.clone(),
+                lifted: self.lifted(),
             },
         )
         .await?;
@@ -212,6 +214,16 @@ impl UpdateArgs {
         }
 
         super::progress::wait(context, &service.id, self.spec.quiet).await
+    }
+
+    /// Returns the guards that the flags name. The cluster may have them although the spec does not.
+    fn lifted(&self) -> Vec<String> {
+        let mut lifted = routes::lifted(&self.route_add, &self.route_rm);
+        lifted.extend(self.spec.settings.lifted_ports());
+        if self.label_rm.iter().any(|label| label == PUBLISH_ON) {
+            lifted.push(ALL_PORTS.to_owned());
+        }
+        lifted
     }
 
     /// Applies the flags to a service's spec.
@@ -485,6 +497,8 @@ pub(super) struct UpdateOptions {
     pub(super) rollback: bool,
     pub(super) login: Option<String>,
     pub(super) message: Option<String>,
+    /// The routes and ports whose guards the update lifts.
+    pub(super) lifted: Vec<String>,
 }
 
 /// Updates a service with a new spec and prints the daemon's warnings. Members of the old spec that
@@ -515,9 +529,13 @@ pub(super) async fn submit(
     let request = context
         .client
         .post(format!("/services/{}/update", escape(&service.id)));
+    let lifted = (!options.lifted.is_empty()).then(|| options.lifted.join(","));
     let request = request
         .query("version", service.meta.version.index)
         .query("cluster-tags", 1)
+        // As from `docker service update`, this tells the cluster that the spec is no file's.
+        .query("registryAuthFrom", "spec")
+        .query_some("lift", lifted)
         .query_some("message", options.message)
         .query_some("rollback", options.rollback.then_some("previous"));
     let request = request.header(AUTH_HEADER, options.login).body(body);

@@ -41,6 +41,7 @@ fn update(spec: &ServiceSpec) -> ControlRequest {
         id: OWN,
         version: 0,
         spec: Box::new(spec.clone()),
+        edit: None,
     }
 }
 
