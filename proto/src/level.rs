@@ -36,6 +36,8 @@ pub enum Feature {
     Firewall,
     /// Trusted proxies are believed about the host and the prefix only on request.
     ForwardedHost,
+    /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.
+    Guards,
 }
 
 impl Feature {

@@ -71,27 +71,31 @@ impl Restrict for Cluster {
         if !Feature::Encryption.is_in(level) {
             self.encryption_coverage = Coverage::Chosen;
         }
-    }
-}
-
-impl Restrict for NodeDescription {
-    fn restrict(&mut self, level: u32) {
-        if let Some(host) = &mut self.host_network
-            && !Feature::Encryption.is_in(level)
-        {
-            let host = Arc::make_mut(host);
-            host.tunnel_error.clear();
-            host.passed_trial = None;
+        if !Feature::Guards.is_in(level) {
+            self.port_guards.clear();
+            let hosts = self.route_guards.values_mut();
+            for stored in hosts.flat_map(|of_host| of_host.values_mut()) {
+                stored.inherits = false;
+                stored.is_deployers = false;
+                stored.is_allow_in_file = false;
+                stored.is_password_in_file = false;
+            }
         }
     }
 }
 
 impl Restrict for NodeDescription {
     fn restrict(&mut self, level: u32) {
-        if !Feature::Firewall.is_in(level)
-            && let Some(network) = &mut self.host_network
-        {
-            Arc::make_mut(network).exemption.clear();
+        let Some(host) = &mut self.host_network else {
+            return;
+        };
+        if !Feature::Encryption.is_in(level) {
+            let host = Arc::make_mut(host);
+            host.tunnel_error.clear();
+            host.passed_trial = None;
+        }
+        if !Feature::Firewall.is_in(level) {
+            Arc::make_mut(host).exemption.clear();
         }
     }
 }
@@ -121,6 +125,9 @@ impl Restrict for Stack {
 impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         self.reset_extensions_above(level);
+        if !Feature::Guards.is_in(level) {
+            self.routes.iter_mut().for_each(|one| one.is_open = false);
+        }
     }
 }
 
