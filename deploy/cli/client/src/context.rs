@@ -9,6 +9,7 @@ use shoal_api_types::{
     BackupTarget, ClusterSpec, ClusterVolume, Document, Info, Node, NodeSpec, Service, Swarm, Task,
     UnlockBody,
 };
+use shoal_proto::network::encryption;
 
 use super::client::{Client, Filters, Request, escape, unless_missing};
 use super::credentials::Logins;
@@ -46,6 +47,15 @@ impl Context {
 
     pub async fn swarm(&self) -> anyhow::Result<Document<Swarm>> {
         Ok(Document::new(self.client.fetch("/swarm").await?)?)
+    }
+
+    pub async fn encrypts_all_networks(&self) -> anyhow::Result<bool> {
+        let networks: Vec<Value> = self.client.get("/networks").decode().await?;
+        let mut overlays = networks.iter().filter(|one| one["Driver"] == "overlay");
+        Ok(overlays.all(|one| {
+            let option = one["Options"][encryption::OPTION].as_str();
+            option.is_some_and(|value| value != "false")
+        }))
     }
 
     pub async fn node(&self, name: &str) -> anyhow::Result<Document<Node>> {

@@ -41,6 +41,8 @@ struct Site {
     managers: Vec<String>,
     /// Empty before a restore, whose state has the ports.
     udp: BTreeSet<u16>,
+    /// The data path port, if all networks are encrypted. It may be closed, but a cure opens it, as the doctor's does.
+    unused_udp: Option<u16>,
 }
 
 /// A newcomer whose program listens until the session's input ends.
@@ -131,6 +133,7 @@ impl Site {
         let data_path_port = data_path_port(addition.addresses.data_path_port.unwrap_or(0));
         Self {
             udp: BTreeSet::from([data_path_port, encryption_port.unwrap_or(DEFAULT_PORT)]),
+            unused_udp: Some(data_path_port),
             ..Self::default()
         }
     }
@@ -139,15 +142,15 @@ impl Site {
         let swarm = cluster.swarm().await?;
         let label = swarm.info.spec.labels.get(ENCRYPTION_PORT);
         let encryption_port = label.and_then(|text| text.parse().ok());
+        let data_path_port = data_path_port(swarm.info.data_path_port);
+        let is_encrypted = cluster.encrypts_all_networks().await?;
 
         let nodes = cluster.nodes().await?;
         let managers = nodes.iter().filter_map(manager_addr);
         Ok(Self {
             managers: managers.map(|addr| addr.to_string()).collect(),
-            udp: BTreeSet::from([
-                data_path_port(swarm.info.data_path_port),
-                encryption_port.unwrap_or(DEFAULT_PORT),
-            ]),
+            udp: BTreeSet::from([data_path_port, encryption_port.unwrap_or(DEFAULT_PORT)]),
+            unused_udp: is_encrypted.then_some(data_path_port),
             nodes,
         })
     }
@@ -225,7 +228,11 @@ impl<'a> Listener<'a> {
             format!("--tcp={IMAGE_PORT}"),
             format!("--advertise-addr={}", addresses.advertise_addr),
         ];
-        options.extend(site.udp.iter().map(|port| format!("--udp={port}")));
+        let needed = site
+            .udp
+            .iter()
+            .filter(|port| site.unused_udp != Some(**port));
+        options.extend(needed.map(|port| format!("--udp={port}")));
         options.extend(site.managers.iter().map(|addr| format!("--manager={addr}")));
         if action != Action::Join(Role::Worker) {
             options.push(format!("--tcp={}", addresses.port));

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use serde_json::Value;
 use shoal_api_types::{Labels, ListedProblem};
 use shoal_cli_client::context::Context;
 use shoal_proto::extension::ENCRYPT_NETWORKS;
-use shoal_proto::network::encryption::OPTION;
 use shoal_proto::object::problem::Kind;
 use shoal_render::output;
 
@@ -27,7 +25,7 @@ pub(super) async fn await_switch(
     }
 
     for _ in 0..LOOKS {
-        if is_encrypted(context).await? {
+        if context.encrypts_all_networks().await? {
             return Ok(());
         }
         if let Some(cause) = obstacle(context).await? {
@@ -48,16 +46,6 @@ pub(super) async fn await_switch(
 fn says(labels: &Labels, value: &str) -> bool {
     let setting = labels.get(ENCRYPT_NETWORKS);
     setting.is_some_and(|text| text.trim().eq_ignore_ascii_case(value))
-}
-
-async fn is_encrypted(context: &Context) -> anyhow::Result<bool> {
-    let networks: Vec<Value> = context.client.get("/networks").decode().await?;
-    let mut overlays = networks.iter().filter(|one| one["Driver"] == "overlay");
-    Ok(overlays.all(|one| {
-        one["Options"][OPTION]
-            .as_str()
-            .is_some_and(|value| value != "false")
-    }))
 }
 
 async fn obstacle(context: &Context) -> anyhow::Result<Option<String>> {
