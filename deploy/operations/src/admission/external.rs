@@ -88,20 +88,16 @@ fn mounts(spec: &ServiceSpec, name: &str) -> bool {
         .any(|mount| mount.source == name)
 }
 
-fn writes(spec: &ServiceSpec, name: &str) -> bool {
-    let mut written = spec.task.container.local_volumes();
-    written.any(|mount| mount.source == name)
-}
-
 fn has_writer(store: &Store, specs: &[&ServiceSpec], name: &str) -> bool {
     let mut present = store.services_mounting(name);
-    specs.iter().any(|spec| writes(spec, name)) || present.any(|one| writes(&one.spec, name))
+    specs.iter().any(|spec| spec.writes_volume(name))
+        || present.any(|one| one.spec.writes_volume(name))
 }
 
 /// Returns whether the tasks of a service only read a volume, and run on the node of its writer.
 fn is_reader(spec: &ServiceSpec, name: &str) -> bool {
     let is_free = spec.mode.is_global() || spec.volume_affinity == Some(VolumeAffinity::None);
-    !is_free && !writes(spec, name)
+    !is_free && !spec.writes_volume(name)
 }
 
 fn ties_tasks(volume: &Volume) -> bool {

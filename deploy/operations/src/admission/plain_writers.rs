@@ -12,7 +12,6 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::writers::begun_names;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::volume::Storage;
 
@@ -79,7 +78,7 @@ pub(super) async fn check(manager: &ManagerHandle, specs: &[&ServiceSpec]) -> Re
 /// Returns the names that the specs begin to write, and the responsive nodes with such a volume on their own disks.
 fn begun_volumes(store: &Store, specs: &[&ServiceSpec]) -> (BTreeSet<String>, BTreeSet<NodeId>) {
     let mut names = BTreeSet::<String>::new();
-    for spec in specs.iter().filter(|_| store.allows(Feature::Data)) {
+    for spec in specs {
         names.extend(begun_names(store, spec).into_iter().map(str::to_owned));
     }
 
