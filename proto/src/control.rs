@@ -50,7 +50,7 @@ pub enum ControlRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         edit: Option<Edit>,
     },
-    /// Restores the previous spec of a service.
+    /// Restores the newest earlier revision that has worked, or else the previous spec.
     RollbackService {
         id: ServiceId,
         version: u64,
@@ -73,6 +73,9 @@ pub enum ControlRequest {
         name: String,
         /// Number of the revision; `None` selects the last one that has worked.
         to: Option<u64>,
+        /// Whether secrets get their old contents, too. Below level 6, they always do.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        with_secrets: bool,
     },
     /// Removes the stack with this name, and those of its members that nothing else uses.
     RemoveStack(String),

@@ -38,6 +38,9 @@ pub enum Feature {
     ForwardedHost,
     /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.
     Guards,
+    /// A rollback leads to a revision that has worked, and keeps replicas, logins and secrets. The name of a stack's
+    /// secret or config means its newest version.
+    Rollbacks,
 }
 
 impl Feature {

@@ -174,7 +174,11 @@ pub fn plan_request(
         }
         ControlRequest::RemoveService(id) => service::remove(store, *id),
         ControlRequest::DeployStack(request) => stack::deploy(store, request, ids, now),
-        ControlRequest::RollbackStack { name, to } => stack::roll_back(store, name, *to, ids, now),
+        ControlRequest::RollbackStack {
+            name,
+            to,
+            with_secrets,
+        } => stack::roll_back(store, name, *to, *with_secrets, ids, now),
         ControlRequest::RemoveStack(name) => stack::remove(store, name, now),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),

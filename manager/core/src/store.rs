@@ -24,6 +24,7 @@ mod difference;
 mod digest;
 pub(crate) mod draft;
 pub(crate) mod fate;
+mod fixed_names;
 pub(crate) mod guards;
 mod images;
 mod index;

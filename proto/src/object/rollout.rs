@@ -195,6 +195,9 @@ pub struct Revision {
     /// Whether routed requests began to fail after the update to this revision. It is then never good.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_requests: bool,
+    /// Whether the revision was good when a user rolled it back, so that a second rollback returns to it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_good: bool,
 }
 
 /// A spec that a service has had before.

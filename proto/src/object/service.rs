@@ -104,9 +104,9 @@ pub struct Service {
     /// Version of the current spec. Every change that affects the tasks increases this number. Each
     /// task stores the version from which it was created. Each run of a job increases the number, too.
     pub spec_version: u64,
-    /// The spec before the last update; `None` if a rollback is not possible.
+    /// The target of a rollback, as of the last change; `None` if there was none.
     pub previous_spec: Option<Arc<ServiceSpec>>,
-    /// The `spec_version` of `previous_spec`.
+    /// The `spec_version` of a spec that the service has left, so that no later spec gets this number.
     pub previous_spec_version: u64,
     /// The spec for slots that the update has not reached; `None` after the update has completed, or if no spec
     /// has worked.
@@ -129,6 +129,9 @@ pub struct Service {
     /// The same for the previous spec.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub previous_image_since: Timestamp,
+    /// When the service last got a new registry login; zero if it has got none since level 6.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub login_since: Timestamp,
     /// Empty unless the service is a job.
     #[serde(skip_serializing_if = "JobStatus::is_empty")]
     pub job: JobStatus,

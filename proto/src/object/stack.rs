@@ -32,6 +32,9 @@ pub struct Stack {
     pub steps: BTreeMap<String, Step>,
     /// Whether the deployment ends with the removal of the networks, secrets and configs that nothing needs.
     pub prunes: bool,
+    /// When the revisions last got the newest registry logins; zero if they have got none since level 6.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub logins_since: Timestamp,
 }
 
 impl Stack {

@@ -3,12 +3,12 @@
 use ipnet::Ipv4Net;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ConfigId, IdSource, NetworkId, SecretId};
-use shoal_proto::object::{Config, Network, Secret, Service};
+use shoal_proto::object::{Config, Network, Secret};
 use shoal_proto::spec::{AddressPools, ConfigSpec, IpamConfig, Labels, NetworkSpec, SecretSpec};
 
 use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::network::allocator::{mesh_subnet, with_subnet};
-use crate::services::validate;
+use crate::services::{revision, validate};
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
 
@@ -173,12 +173,7 @@ pub(super) fn remove_secret(store: &Store, id: SecretId) -> Result<Planned, Fail
     let secret = store
         .secret(id)
         .ok_or_else(|| Failure::not_found(format!("secret {id} not found")))?;
-    refuse_if_used(
-        "secret",
-        &secret.spec.name,
-        store.services_using_secret(id).map(|service| &**service),
-    )?;
-    Ok(one(Change::delete(ObjectKey::Secret(id)), Reply::Done))
+    remove_unused(store, ObjectKey::Secret(id), &secret.spec.name)
 }
 
 pub(super) fn create_config(
@@ -228,27 +223,20 @@ pub(super) fn remove_config(store: &Store, id: ConfigId) -> Result<Planned, Fail
     let config = store
         .config(id)
         .ok_or_else(|| Failure::not_found(format!("config {id} not found")))?;
-    refuse_if_used(
-        "config",
-        &config.spec.name,
-        store.services_using_config(id).map(|service| &**service),
-    )?;
-    Ok(one(Change::delete(ObjectKey::Config(id)), Reply::Done))
+    remove_unused(store, ObjectKey::Config(id), &config.spec.name)
 }
 
-fn refuse_if_used<'a>(
-    kind: &str,
-    name: &str,
-    users: impl Iterator<Item = &'a Service>,
-) -> Result<(), Failure> {
-    let users: Vec<&str> = users.map(|service| service.spec.name.as_str()).collect();
+fn remove_unused(store: &Store, payload: ObjectKey, name: &str) -> Result<Planned, Failure> {
+    let kind = payload.kind();
+    let users = revision::users_of(store, payload);
+    let users = Vec::from_iter(users.iter().map(|service| service.spec.name.as_str()));
     let services = if users.len() == 1 {
         "service"
     } else {
         "services"
     };
     if users.is_empty() {
-        return Ok(());
+        return Ok(one(Change::delete(payload), Reply::Done));
     }
 
     Err(Failure::invalid(format!(

@@ -172,7 +172,9 @@ pub(super) fn roll_back(
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
     check_version(store, service, version)?;
-    let updated = revision::roll_back(store, service, Rollback::ToPrevious, now)?;
+    let target = revision::default_target(store, service, now);
+    let rollback = target.map_or(Rollback::ToPrevious, |former| Rollback::To(former));
+    let updated = revision::roll_back(store, service, rollback, now)?;
     Ok(one(Change::update(updated), Reply::Service(id, Vec::new())))
 }
 

@@ -262,10 +262,11 @@ pub(super) fn roll_back(
     store: &Store,
     name: &str,
     to: Option<u64>,
+    with_secrets: bool,
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    let mut begun = begin(store, name, Target::Rollback(to), now, ids)?;
+    let mut begun = begin(store, name, Target::Rollback { to, with_secrets }, now, ids)?;
     name_removals(&mut begun);
     Ok(planned(Vec::new(), begun))
 }

@@ -9,6 +9,7 @@ mod property;
 mod protection;
 mod removal;
 mod revisions;
+mod secrets;
 
 use std::sync::Arc;
 
@@ -129,6 +130,7 @@ impl Shop {
             .request(ControlRequest::RollbackStack {
                 name: STACK.into(),
                 to,
+                with_secrets: false,
             })
             .map(drop)
     }

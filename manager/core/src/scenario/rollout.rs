@@ -4,6 +4,7 @@ mod autoscaling;
 mod canary;
 mod drain;
 mod history;
+mod previous;
 mod proven;
 mod rebalance;
 mod separation;

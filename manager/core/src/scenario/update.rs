@@ -476,7 +476,7 @@ fn a_new_update_in_the_middle_of_one_takes_over() {
             .previous_spec
             .as_ref()
             .map(|spec| spec.task.container.image.clone()),
-        Some("web:2".into())
+        Some("web:1".into())
     );
 }
 

@@ -4,6 +4,8 @@ mod author;
 mod blame;
 mod bounds;
 mod history;
+mod logins;
+mod previous;
 mod proven;
 
 use std::sync::Arc;
@@ -30,12 +32,15 @@ pub(crate) use blame::blame;
 pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};
 pub(crate) use history::{is_same, judged, with_comparison};
-pub(crate) use proven::beyond_previous;
+pub use logins::Logins;
+pub use previous::default_target;
+pub(crate) use previous::may_undo;
+pub(crate) use proven::{beyond_previous, users_of};
 
 /// The occasion of a rollback, which also names its target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Rollback<'a> {
-    /// A user asks for the previous spec.
+    /// A user asks for the previous spec, because there is no [`default_target`].
     ToPrevious,
     /// A user asks for a spec of the history. The number of replicas stays.
     To(&'a FormerSpec),
@@ -66,6 +71,11 @@ impl Difference {
     }
 }
 
+/// Returns whether an update changes something, but only the replicas, the settings or the login of a service.
+pub fn is_minor_change(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    !is_same(old, new) && !changes_tasks(&previous::with_login_of(old.clone(), new), new)
+}
+
 /// Returns the version number for the next spec of the service. A rollback gets a new number, too,
 /// although it restores an old spec.
 fn next_spec_version(service: &Service) -> u64 {
@@ -87,6 +97,9 @@ pub(crate) fn first(store: &Store, id: ServiceId, spec: ServiceSpec, now: Timest
         image_since: now,
         ..Service::default()
     };
+    if store.allows(Feature::Rollbacks) && !service.spec.task.container.registry_auth.is_empty() {
+        service.login_since = now;
+    }
     // Validation has let it return to volumes that several replicas wrote.
     service.inherited.is_per_node =
         store.allows(Feature::Data) && store.unstated_volume(&service.spec).is_some();
@@ -135,47 +148,41 @@ pub(crate) fn scale(service: &Service, replicas: u64) -> Service {
 pub(crate) fn update(
     store: &Store,
     service: &Arc<Service>,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     now: Timestamp,
 ) -> Service {
+    let mut logins = Logins::of_service(store, service);
+    let has_new_login = logins.add([&spec]);
+    logins.renew(&mut spec);
+    // A new login makes no revision, but tasks whose pulls have failed are replaced for it.
+    let has_new_tasks = changes_tasks(&service.spec, &spec);
+    let service = &logins.renewed(service);
+
     let difference = Difference::between(&service.spec, &spec);
     let mut updated = match spec.mode {
         ServiceMode::Replicated { replicas } => scale(service, replicas),
         _ => Service::clone(service),
     };
-    if difference == Difference::Tasks {
+    if has_new_login {
+        updated.login_since = now;
+    }
+    if has_new_tasks {
         updated.spec_version = next_spec_version(service);
         updated.proven = proven::for_next_update(store, service, now);
     }
     updated.set_spec(spec, now);
-
-    // A rollback must not lead to a spec that is still on trial, which would then reach all slots.
-    let keeps_previous = match difference {
-        Difference::Nothing => true,
-        Difference::Replicas | Difference::Settings => is_unfinished(service),
-        Difference::Tasks => canaries(service).is_some(),
-    };
-    // Tools such as shepherd expect a previous spec after every update.
-    if let Some(previous) = service.previous_spec.as_ref().filter(|_| keeps_previous) {
-        if updated.spec.mode != service.spec.mode {
-            updated.previous_spec = Some(Arc::new(scaled_like(previous, &updated.spec)));
-        }
-        updated.previous_image_since = service.previous_image_since;
-    } else {
-        updated.previous_spec = Some(Arc::new(service.spec.clone()));
-        updated.previous_spec_version = service.spec_version;
-    }
+    previous::note_update(store, service, &mut updated, difference);
 
     // Without a status, the updater starts again if tasks have to change. As in Swarm, an unchanged spec thus takes
     // up a failed update.
     let keeps_status = match difference {
+        _ if has_new_tasks => false,
         Difference::Nothing => is_unfinished(service) && !has_failed(service),
-        Difference::Replicas | Difference::Settings => is_unfinished(service),
-        Difference::Tasks => false,
+        _ => is_unfinished(service),
     };
     updated.update_status.take_if(|_| !keeps_status);
     // No old task would begin this update, but clients wait for its completion.
-    if difference == Difference::Tasks && awaits_tasks(store, service) {
+    if has_new_tasks && awaits_tasks(store, service) {
         updated.update_status = Some(UpdateStatus {
             started_at: now,
             message: IN_PROGRESS.to_owned(),
@@ -221,7 +228,11 @@ pub(crate) fn roll_back(
     rollback: Rollback<'_>,
     now: Timestamp,
 ) -> Result<Service, Failure> {
-    let spec = target(store, service, rollback)?;
+    let logins = Logins::of_service(store, service);
+    let service = &logins.renewed(service);
+    let mut spec = target(store, service, rollback)?;
+    logins.renew(&mut spec);
+
     let mut updated = Service::clone(service);
     let mut left = history::judged(store, service, now);
     let mut status = UpdateStatus {
@@ -242,6 +253,8 @@ pub(crate) fn roll_back(
     } else {
         if changes_tasks(&service.spec, &spec) {
             updated.spec_version = next_spec_version(service);
+            left.was_good = store.allows(Feature::Rollbacks)
+                && current(store, service, now).outcome == Outcome::Good;
             if left.outcome != Outcome::Failed {
                 left.outcome = Outcome::RolledBack;
             }
@@ -271,12 +284,12 @@ fn target(
     service: &Service,
     rollback: Rollback<'_>,
 ) -> Result<ServiceSpec, Failure> {
-    let spec = match (rollback, &service.previous_spec) {
+    let spec = match (rollback, previous::restorable(store, service)) {
         (Rollback::To(former), _) => scaled_like(&former.spec, &service.spec),
         (Rollback::AfterFailure(_), _) if let Some(proven) = beyond_previous(service) => {
             scaled_like(&proven.spec, &service.spec)
         }
-        (_, Some(previous)) => ServiceSpec::clone(previous),
+        (_, Some(previous)) => previous,
         (_, None) => {
             let id = service.id;
             return Err(Failure::invalid(format!(
@@ -314,5 +327,5 @@ fn finish(store: &Store, old: &Service, mut new: Service, now: Timestamp) -> Ser
     new.inherited.leaves_shares &= !has_new_affinity;
     new.inherited.promotes_standby &= !has_new_affinity && !ends_copies;
     job::accept_spec(Some(old), &mut new, now);
-    new
+    previous::showing_target(store, new, now)
 }

@@ -20,6 +20,7 @@ mod leftovers;
 mod progress;
 mod readiness;
 mod removal;
+mod restore;
 
 use shoal_proto::id::StackId;
 
@@ -27,6 +28,7 @@ pub(crate) use self::begin::{Begun, Target, begin};
 pub use self::difference::{Action, with_protection};
 pub use self::progress::{Progress, progress};
 pub(crate) use self::removal::remove_services;
+pub use self::restore::{Restored, restored};
 use crate::store::change::{Change, Expect, ObjectKey};
 use crate::store::draft::Draft;
 

@@ -109,8 +109,8 @@ fn has_usable_proven_spec(store: &Store, service: &Service) -> bool {
     proven.is_some_and(|proven| is_usable(store, &proven.spec.task, &proven.ports))
 }
 
-/// Returns whether a task could still start with an older spec. Only the current spec keeps its secrets, configs and
-/// networks from being removed.
+/// Returns whether a task could still start with an older spec. Only the current spec keeps its networks from
+/// being removed, and only that and the proven one keep their secrets and configs.
 fn is_usable(store: &Store, spec: &TaskSpec, ports: &[PortConfig]) -> bool {
     let mut secrets = spec.container.secrets.iter();
     let mut configs = spec.container.configs.iter();

@@ -85,6 +85,18 @@ fn config_by_name<'a>(store: &'a Store, name: &str) -> Option<Payload<'a>> {
     Some(Payload::of_config(&store.config_by_name(name)?.spec))
 }
 
+/// Returns the version that the name of `wanted` means outside its stack.
+fn meant<'a>(store: &'a Store, wanted: &Payload<'_>) -> Option<Payload<'a>> {
+    match wanted.kind {
+        "secret" => Some(Payload::of_secret(
+            &store.secret_meant_by(wanted.name)?.spec,
+        )),
+        _ => Some(Payload::of_config(
+            &store.config_meant_by(wanted.name)?.spec,
+        )),
+    }
+}
+
 /// Returns the id of the version with the wanted data, which is created if the stack lacks it.
 pub(super) fn provide_secret(
     batch: &mut Batch,
@@ -170,6 +182,8 @@ fn choose(batch: &Batch, wanted: &Payload<'_>, by_name: ByName) -> Result<Versio
         same.name.to_owned()
     } else if let Some(foreign) = holder.as_ref().filter(|one| !batch.is_member(one.labels)) {
         // As with Docker, several stacks can define one object if they agree on its data.
+        let newest = meant(store, wanted).filter(|one| one.has_contents_of(wanted));
+        let foreign = newest.as_ref().unwrap_or(foreign);
         let shared = Version {
             name: foreign.name.to_owned(),
             labels: foreign.labels.clone(),

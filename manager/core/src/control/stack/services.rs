@@ -52,7 +52,7 @@ fn bind_files(
     for reference in &mut container.secrets {
         let found = match own.secrets.get(&reference.name) {
             Some(id) => store.secret(*id),
-            None => store.secret_by_name(&reference.name),
+            None => store.secret_meant_by(&reference.name),
         };
         let found = found.ok_or_else(|| missing("secret", &reference.name))?;
         reference.id = found.id;
@@ -61,7 +61,7 @@ fn bind_files(
     for reference in &mut container.configs {
         let found = match own.configs.get(&reference.name) {
             Some(id) => store.config(*id),
-            None => store.config_by_name(&reference.name),
+            None => store.config_meant_by(&reference.name),
         };
         let found = found.ok_or_else(|| missing("config", &reference.name))?;
         reference.id = found.id;

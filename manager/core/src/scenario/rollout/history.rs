@@ -55,7 +55,8 @@ fn images_lose_their_rank_with_their_revisions() {
     assert_eq!(rank(3), None);
     assert!(rank(4).is_some() && rank(4) <= rank(10));
     assert!(matches!(rank(10), Some(ImageRank::Former(_))));
-    assert_eq!([11, 12, 13].map(rank), [Some(ImageRank::Essential); 3]);
+    assert!(matches!(rank(12), Some(ImageRank::Former(_))));
+    assert_eq!([11, 13].map(rank), [Some(ImageRank::Essential); 2]);
 }
 
 #[test]

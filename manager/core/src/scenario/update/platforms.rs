@@ -1,6 +1,7 @@
 //! Updates to an image for another platform.
 
 use shoal_proto::control::ControlResponse;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{Platform, ServiceMode};
 
 use super::*;
@@ -113,9 +114,9 @@ fn a_rollback_to_the_wrong_image_stops_no_task() {
     world.run();
     world.update(web, |spec| task(spec).force_update = 1);
     world.run();
-    let version = world.service(web).meta.version;
+    let steering = Steering::RollBackTo(2);
     world
-        .request(ControlRequest::RollbackService { id: web, version })
+        .request(ControlRequest::SteerService { id: web, steering })
         .expect("rollback");
     world.run();
     assert_eq!(world.running(web).len(), 3, "{}", world.show(web));

@@ -226,7 +226,9 @@ fn a_rollback_that_changes_no_task_completes_beside_a_crash() {
         world.run();
         world.pass(60);
     }
-    world.scale(web, 2);
+    world.update(web, |spec| {
+        spec.labels.insert("team".into(), "shop".into());
+    });
     world.run();
 
     // After the correction of a clock, an earlier task can look like one of the rollback.

@@ -11,10 +11,12 @@ use shoal_proto::time::Timestamp;
 
 use super::advance::is_at_work;
 use super::difference::{Action, difference};
-use super::leftovers::leftovers;
+use super::leftovers::{leftovers, stale_users};
+use super::restore::restored;
 use super::{dependencies, history, removal};
 use crate::cluster::lifted;
 use crate::network::allocator;
+use crate::services::revision::Logins;
 use crate::store::Store;
 use crate::store::change::{Change, Object};
 use crate::store::draft::Draft;
@@ -28,8 +30,12 @@ pub(crate) enum Target {
         /// The services that stay as orphans despite `prune`.
         spared: BTreeSet<String>,
     },
-    /// The revision with this number, or else the last one that has worked.
-    Rollback(Option<u64>),
+    Rollback {
+        /// The number of the revision; `None` selects the last one that has worked.
+        to: Option<u64>,
+        /// Whether secrets get their old contents, too.
+        with_secrets: bool,
+    },
 }
 
 pub(crate) struct Begun {
@@ -55,6 +61,7 @@ pub(crate) fn begin(
 ) -> Result<Begun, Failure> {
     let stored = store.stack_by_name(name).map(Arc::as_ref);
     let mut warnings = Vec::new();
+    let mut kept_secrets = BTreeSet::new();
     let mut stack = match target {
         Target::File {
             mut spec,
@@ -65,7 +72,11 @@ pub(crate) fn begin(
             warnings = dependencies::make_jobs(&mut spec)?;
             with_file(store, name, spec, prune, &spared, now)?
         }
-        Target::Rollback(number) => rolled_back(store, name, number, now)?,
+        Target::Rollback { to, with_secrets } => {
+            let (stack, kept) = rolled_back(store, name, to, with_secrets, now)?;
+            kept_secrets = kept;
+            stack
+        }
     };
 
     let mut begun = Begun {
@@ -79,6 +90,8 @@ pub(crate) fn begin(
     begun.remove_services(store, &stack, now)?;
     stack.steps = begun.rehearse(&stack, now, ids)?;
     begun.leftovers = leftovers(&begun.after, &stack);
+    begun.warnings.extend(stale_users(&begun.after, &stack));
+    begun.name_kept_secrets(stored, &stack, &kept_secrets)?;
 
     let mut finished = stack.clone();
     finished.revision.state = StackState::Deployed;
@@ -107,6 +120,19 @@ fn with_file(
     spec.orphans = orphans
         .map(|service| history::captured(&service, true))
         .collect();
+
+    let stored = store.stack_by_name(name).map(|stack| Stack::clone(stack));
+    let known = stored.or_else(|| history::take_over(store, name));
+    let is_new = known.is_none();
+    let mut stack = known.unwrap_or_else(|| Stack {
+        name: name.to_owned(),
+        ..Stack::default()
+    });
+
+    let mut logins = Logins::of_stack(store, &stack);
+    logins.add(spec.services.values().map(|service| &service.spec));
+    logins.renew_file(&mut spec);
+    logins.renew_stack(&mut stack, now);
     history::check_size(&spec)?;
 
     let revision = StackRevision {
@@ -116,48 +142,45 @@ fn with_file(
         spec: Arc::new(spec),
         ..StackRevision::default()
     };
-    let stored = store.stack_by_name(name).map(|stack| Stack::clone(stack));
-    let mut stack = match stored.or_else(|| history::take_over(store, name)) {
-        Some(mut stack) => {
-            history::record(store, &mut stack, revision);
-            stack
-        }
-        None => Stack {
-            name: name.to_owned(),
-            revision,
-            ..Stack::default()
-        },
-    };
+    if is_new {
+        stack.revision = revision;
+    } else {
+        history::record(store, &mut stack, revision);
+    }
     stack.prunes = prune;
     Ok(stack)
 }
 
+/// Also returns the names of the secrets that do not return.
 fn rolled_back(
     store: &Store,
     name: &str,
     number: Option<u64>,
+    with_secrets: bool,
     now: Timestamp,
-) -> Result<Stack, Failure> {
+) -> Result<(Stack, BTreeSet<String>), Failure> {
     let stored = store.stack_by_name(name).ok_or_else(|| {
         Failure::not_found(format!(
             "stack {name} has no revisions: `shoal stack deploy` has not deployed it"
         ))
     })?;
-    let target = history::rollback_target(stored, number)?;
-    let revision = StackRevision {
-        created_at: now,
-        images_since: target.images_since,
-        spec: Arc::clone(&target.spec),
-        rollback_to: Some(target.number),
-        ..StackRevision::default()
-    };
-
     let mut stack = Stack {
         prunes: false,
         ..Stack::clone(stored)
     };
+    Logins::of_stack(store, stored).renew_stack(&mut stack, now);
+
+    let target = history::rollback_target(stored, number)?;
+    let contents = restored(store, stored, target, with_secrets);
+    let revision = StackRevision {
+        created_at: now,
+        images_since: target.images_since,
+        spec: Arc::new(contents.spec),
+        rollback_to: Some(target.number),
+        ..StackRevision::default()
+    };
     history::record(store, &mut stack, revision);
-    Ok(stack)
+    Ok((stack, contents.kept_secrets))
 }
 
 /// Returns whether the actions for its dependencies make a service start again.
@@ -192,6 +215,33 @@ fn interruption(removed: &ServiceSpec, wanted: &StackSpec) -> Option<String> {
 }
 
 impl Begun {
+    /// Adds a warning for each secret that a rollback leaves as it is. Fails if they were all that it would change.
+    fn name_kept_secrets(
+        &mut self,
+        stored: Option<&Stack>,
+        stack: &Stack,
+        kept: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let lines = Vec::from_iter(kept.iter().map(|name| {
+            format!("secret {name} keeps its newer content: --with-secrets takes it back, too")
+        }));
+        let is_idle = |action: &Action| matches!(action, Action::Unchanged | Action::Orphan);
+        let is_vain = self.actions.iter().all(|(_, action)| is_idle(action))
+            && stored.is_some_and(|old| {
+                let (old, new) = (&old.revision.spec, &stack.revision.spec);
+                old.secrets == new.secrets && old.configs == new.configs
+            });
+        if is_vain && !lines.is_empty() {
+            return Err(Failure::conflict(format!(
+                "the rollback would change nothing, because {}; --to chooses another revision",
+                lines.join("; ")
+            )));
+        }
+
+        self.warnings.extend(lines);
+        Ok(())
+    }
+
     /// Removes services before all steps, because a renamed service needs the ports and volumes of its former self.
     /// A rollback spares the services that no revision knows, because nothing could bring them back.
     fn remove_services(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups;
 use shoal_proto::id::{IdSource, ServiceId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::object::job::RunState;
 use shoal_proto::object::rollout::{FormerSpec, Revision};
@@ -16,7 +17,7 @@ use shoal_proto::time::Timestamp;
 use super::dependencies::runs_once;
 use super::readiness::{failed_update, is_settled};
 use crate::services::job;
-use crate::services::revision::{self, Rollback};
+use crate::services::revision::{self, Logins, Rollback};
 use crate::services::validate;
 use crate::slot::{Freshness, Slots, finished};
 use crate::store::Store;
@@ -78,6 +79,7 @@ pub(super) fn difference(
     }
     let wanted = &StackService {
         spec: with_protection(store, stack, &wanted.spec),
+        keeps_replicas: wanted.keeps_replicas || undoes_no_scaling(store, stack, wanted),
         ..wanted.clone()
     };
     if discriminant(&present.spec.mode) == discriminant(&wanted.spec.mode) {
@@ -110,6 +112,16 @@ pub(super) fn difference(
     replacement.action = Action::Replace;
     replacement.changes.insert(0, removal);
     Ok(replacement)
+}
+
+/// Returns whether a rollback finds the number of replicas that the file before it had. A user may have scaled since.
+fn undoes_no_scaling(store: &Store, stack: &Stack, wanted: &StackService) -> bool {
+    let left = stack.history.last();
+    let before = left.and_then(|revision| revision.spec.service(&wanted.spec.name));
+    store.allows(Feature::Rollbacks)
+        && stack.revision.rollback_to.is_some()
+        && matches!(wanted.spec.mode, ServiceMode::Replicated { .. })
+        && before.is_some_and(|before| before.spec.mode == wanted.spec.mode)
 }
 
 fn has_ended_before_import(store: &Store, service: &Service) -> bool {
@@ -287,6 +299,11 @@ fn with_spec(
         revision::check_growth(store, present, &spec, now)?;
         return Ok(revision::update(store, present, spec, now));
     };
+    // The login of the stack may be newer than that of the service.
+    let mut logins = Logins::of_service(store, present);
+    logins.add([&spec]);
+    let present = &logins.renewed(present);
+
     // A rollback has its own settings, and needs no promotion of canaries.
     let former = FormerSpec {
         revision: Revision {

@@ -148,7 +148,7 @@ fn fail(
     culprit: &Task,
 ) -> Arc<Service> {
     let reason = reason(&draft.store, culprit);
-    let can_go_back = service.previous_spec.is_some()
+    let can_go_back = revision::may_undo(service)
         && !is_going_back(service)
         && !is_catching_up(service, &status, slots);
     let mut obstacle = String::new();

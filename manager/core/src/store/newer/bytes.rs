@@ -191,6 +191,7 @@ fn service() -> Object {
         note: Note::new("fix", "ann@desk").unwrap(),
         comparison: Some(Default::default()),
         has_failed_requests: true,
+        was_good: true,
         ..Revision::default()
     });
     service.site_failure = Some(Box::default());
@@ -205,6 +206,7 @@ fn service() -> Object {
     service.previous_spec = Some(Arc::new(service.spec.clone()));
     service.image_since = Timestamp(2);
     service.previous_image_since = Timestamp(1);
+    service.login_since = Timestamp(3);
     service.update_status = Some(UpdateStatus {
         node_lost_at: Timestamp(1),
         rollback_reason: "a crash".into(),
@@ -303,6 +305,7 @@ fn stack() -> Object {
     Arc::make_mut(&mut stack.revision.spec)
         .services
         .insert("web".into(), service);
+    stack.logins_since = Timestamp(1);
     stack.revision.author = "ann".into();
     stack.revision.note = Note::new("fix", "ann@desk").unwrap();
     stack.steps.insert("web".into(), Step::default());

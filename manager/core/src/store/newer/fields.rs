@@ -10,6 +10,7 @@ use shoal_proto::object::{
     Cluster, Inherited, NodeDescription, Service, Task, TaskStatus, Volume, VolumeKind,
 };
 use shoal_proto::spec::ServiceSpec;
+use shoal_proto::time::Timestamp;
 
 use super::specs_of;
 use crate::store::change::{Change, Object};
@@ -105,6 +106,15 @@ impl Restrict for Service {
         if !Feature::Data.is_in(level) {
             self.inherited = Inherited::default();
         }
+        if !Feature::Rollbacks.is_in(level) {
+            self.login_since = Timestamp::ZERO;
+            for former in &mut self.history {
+                Arc::make_mut(former).revision.was_good = false;
+            }
+            if let Some(revision) = &mut self.revision {
+                revision.was_good = false;
+            }
+        }
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         for former in &mut self.history {
@@ -118,6 +128,9 @@ impl Restrict for Service {
 
 impl Restrict for Stack {
     fn restrict(&mut self, level: u32) {
+        if !Feature::Rollbacks.is_in(level) {
+            self.logins_since = Timestamp::ZERO;
+        }
         specs_of(self).for_each(|spec| spec.restrict(level));
     }
 }
