@@ -4,8 +4,11 @@
 //! after some hours. The node of a manager may know a program that issues new ones.
 
 use futures::future::BoxFuture;
+use shoal_manager_core::services::revision::Logins;
+use shoal_manager_core::store::Store;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::TaskState;
+use shoal_proto::spec::RegistryAuth;
 use shoal_proto::wire::RegistryLoginResponse;
 use tonic::Status;
 
@@ -54,6 +57,30 @@ impl Inner {
             Some(logins) => logins.find_login(image).await,
             None => None,
         };
+        let credentials = credentials.or_else(|| newest_login(&self.store(), node, image));
         Ok(RegistryLoginResponse { credentials })
     }
+}
+
+/// Returns the login that the service or stack of a task has got since the task was created; `None` if it has got none.
+/// A node pulls an image once for all its tasks, so these have to agree on their logins.
+fn newest_login(store: &Store, node: NodeId, image: &str) -> Option<String> {
+    let mut newest: Option<RegistryAuth> = None;
+    let mut is_renewed = false;
+    for task in store.tasks_of_node(node).filter(|task| task.is_runnable()) {
+        let container = &task.spec.container;
+        if container.image != image || container.registry_auth.is_empty() {
+            continue;
+        }
+
+        let logins = Logins::of_tasks(store, store.service(task.service_id)?);
+        let login = logins.get(image)?;
+        is_renewed |= *login != container.registry_auth;
+        if *newest.get_or_insert_with(|| login.clone()) != *login {
+            return None;
+        }
+    }
+    newest
+        .filter(|_| is_renewed)
+        .map(|login| login.header().to_owned())
 }
