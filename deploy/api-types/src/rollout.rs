@@ -59,6 +59,9 @@ pub struct Revision {
     pub spec: ServiceSpec,
     /// The differences from the revision before; `None` for the oldest one.
     pub changes: Option<Vec<SpecChange>>,
+    /// Whether a rollback that names no revision restores this one, because it has worked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback_target: bool,
     /// `None` unless requests have decided about the revision's canaries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<CanaryComparison>,

@@ -151,7 +151,7 @@ fn an_operator_promotes_a_canary_returns_to_a_good_spec_and_ends_a_drain() -> an
         )?;
     }
     says(&lab, history, "4,failed,Command: -/missing +/absent")?;
-    says(&lab, "service rollback --to last-good web", "converged")?;
+    says(&lab, "service rollback web", "converged")?;
     says(&lab, history, "Command: -/absent")?;
 
     says(

@@ -73,6 +73,8 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let service = find::service(&cluster, request.id())?;
     let stack = stack_of(&service.spec.labels);
+    let now = cluster.manager().now();
+    let target = revision::default_target(&cluster, service, now).map(|one| one.revision.number);
     let shown = |record: &Revision, spec: &ServiceSpec| model::Revision {
         number: record.number,
         created_at: record.created_at.to_string(),
@@ -83,6 +85,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
         message: record.message.clone(),
         spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),
         changes: None,
+        is_rollback_target: target == Some(record.number),
         comparison: record.comparison.map(|seen| model::CanaryComparison {
             canary_requests: seen.canary_requests,
             canary_errors: seen.canary_errors,
@@ -97,7 +100,7 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
             .iter()
             .map(|former| shown(&former.revision, &former.spec)),
     );
-    let current = revision::current(&cluster, service, cluster.manager().now());
+    let current = revision::current(&cluster, service, now);
     all.push(shown(&current, &service.spec));
     for revision in &mut all {
         hide::service(&request.caller, &mut revision.spec);

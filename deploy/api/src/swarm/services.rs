@@ -7,6 +7,7 @@ use http::StatusCode;
 use shoal_engine::container::record::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::report::health::TaskCounts;
+use shoal_manager_core::services::revision::{self, Logins};
 use shoal_manager_core::slot::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::store::newer::specs;
@@ -175,6 +176,15 @@ pub(super) fn add_credentials(spec: &mut ServiceSpec, header: &str, known: Optio
     }
 }
 
+/// Returns the client's credentials, or else the newest ones for the repository of the spec's image; empty if there
+/// are none.
+pub(super) fn or_stored<'a>(header: &'a str, logins: &'a Logins, spec: &ServiceSpec) -> &'a str {
+    match logins.get(&spec.task.container.image) {
+        Some(login) if header.is_empty() => login.header(),
+        _ => header,
+    }
+}
+
 /// Generates an unused name for a service that was created without one, as dockerd does.
 fn free_name(context: &Context, store: &Store) -> String {
     let mut tries = 0;
@@ -203,6 +213,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     request.record.name_object(&spec.name);
     let mut spec = converted(&context, &request.caller, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
+    cluster.follow_names(&mut spec);
     let change = ControlRequest::CreateService(Box::new(spec));
     send_new(&cluster, request, change).await
 }
@@ -288,7 +299,13 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
                 _ => Some(&service.spec),
             };
             let known = known.filter(|known| inherits_login(&request.caller, &spec, known));
-            add_credentials(&mut spec, request.header(AUTH_HEADER), known);
+            complete(
+                &cluster,
+                &service,
+                &mut spec,
+                request.header(AUTH_HEADER),
+                known,
+            );
             ControlRequest::UpdateService {
                 id,
                 version,
@@ -321,6 +338,25 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     }
 }
 
+/// Gives the new spec of a service its login, and the present versions of the secrets and configs of other stacks.
+fn complete(
+    store: &Store,
+    service: &Service,
+    spec: &mut ServiceSpec,
+    header: &str,
+    known: Option<&ServiceSpec>,
+) {
+    // The service's own login comes first, because another one would begin its update anew.
+    let own = Logins::of_service(store, service);
+    let shared = Logins::of_tasks(store, service);
+    let header = or_stored(or_stored(header, &own, spec), &shared, spec);
+    add_credentials(spec, header, known);
+
+    if !revision::is_minor_change(&service.spec, spec) {
+        store.follow_names(spec);
+    }
+}
+
 /// `service update` of both command lines refers to the stored spec for its login. Tools that deploy files do not.
 fn edit(request: &Request) -> Option<Edit> {
     (request.query.text("registryAuthFrom") == "spec").then(|| Edit {
@@ -341,6 +377,7 @@ pub(crate) async fn restart(context: Arc<Context>, request: Request) -> Answer {
     let mut spec = Box::new(service.spec.clone());
     let task = Arc::make_mut(&mut spec.task);
     task.force_update = task.force_update.wrapping_add(1);
+    cluster.follow_names(&mut spec);
 
     let change = ControlRequest::UpdateService {
         id: service.id,

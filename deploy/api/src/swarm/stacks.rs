@@ -74,7 +74,12 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     let to = request.query.get("to").map(parse).transpose()?;
     let name = request.id().to_owned();
     let cluster = Cluster::open(&context).await?;
-    let change = ControlRequest::RollbackStack { name, to };
+    let with_secrets = request.query.flag("with-secrets");
+    let change = ControlRequest::RollbackStack {
+        name,
+        to,
+        with_secrets,
+    };
     accepted(cluster.revise(&request, change).await?)
 }
 

@@ -214,6 +214,7 @@ export interface Revision {
   Message: string;
   Spec: ServiceSpec;
   Changes: SpecChange[] | null;
+  IsRollbackTarget?: boolean;
 }
 
 export interface Finding {

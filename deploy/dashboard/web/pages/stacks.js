@@ -20,7 +20,7 @@ import {
   notice,
   pageHeader,
 } from "../parts/basics.js";
-import { ask } from "../parts/dialog.js";
+import { ask, choice } from "../parts/dialog.js";
 import { h, html } from "../parts/html.js";
 import { table } from "../parts/table.js";
 import { serviceTable } from "./services.js";
@@ -118,9 +118,16 @@ function History({ stack }) {
 function rollBack({ Name }, revision) {
   ask({
     title: `Roll back ${Name}`,
-    text: `The whole stack returns to revision ${revision.Number}.`,
+    text: `The services and configs of the stack return to revision ${revision.Number}.`,
+    fields: choice("Secrets", [
+      ["0", "Keep their newer contents"],
+      ["1", "Restore their old contents (--with-secrets)"],
+    ]),
     verb: "Roll back",
     done: `Rolling back ${Name}`,
-    run: () => post(`/shoal/v1/stacks/${encodeURIComponent(Name)}/rollback?to=${revision.Number}`),
+    run(value) {
+      const query = `to=${revision.Number}&with-secrets=${value("Secrets")}`;
+      return post(`/shoal/v1/stacks/${encodeURIComponent(Name)}/rollback?${query}`);
+    },
   });
 }

@@ -101,7 +101,7 @@ fn resolve<'a>(
         return Some(&store.secret(reference.id)?.spec);
     };
     let new = new.iter().find(|secret| secret.name == reference.name);
-    new.or_else(|| Some(&store.secret_by_name(&reference.name)?.spec))
+    new.or_else(|| Some(&store.secret_meant_by(&reference.name)?.spec))
 }
 
 #[cfg(test)]

@@ -8,10 +8,12 @@ use shoal_engine::image::reference::Reference;
 use shoal_engine::image::store::sent;
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::cluster::images::has_copy;
-use shoal_manager_core::services::revision;
+use shoal_manager_core::services::revision::{self, Logins};
+use shoal_manager_core::services::stack::restored;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
+use shoal_proto::object::Service;
 use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::{DigestSource, ServiceSpec};
 use shoal_proto::time::Timestamp;
@@ -28,10 +30,16 @@ pub(super) fn restored_specs(
     request: &ControlRequest,
     now: Timestamp,
 ) -> Vec<ServiceSpec> {
+    let renewed = |service: &Service, spec: &ServiceSpec| {
+        let mut spec = spec.clone();
+        Logins::of_service(store, service).renew(&mut spec);
+        Some(vec![spec])
+    };
     let specs = || match request {
         ControlRequest::RollbackService { id, .. } => {
-            let previous = store.service(*id)?.previous_spec.as_deref()?;
-            Some(vec![previous.clone()])
+            let service = store.service(*id)?;
+            let target = revision::default_target(store, service, now).map(|former| &former.spec);
+            renewed(service, target.or(service.previous_spec.as_deref())?)
         }
         ControlRequest::SteerService { id, steering } => {
             let service = store.service(*id)?;
@@ -41,15 +49,20 @@ pub(super) fn restored_specs(
                 Steering::RollBackToLastGood => revision::last_good(store, service, now),
                 _ => None,
             };
-            Some(vec![former?.spec.clone()])
+            renewed(service, &former?.spec)
         }
-        ControlRequest::RollbackStack { name, to } => {
+        ControlRequest::RollbackStack {
+            name,
+            to,
+            with_secrets,
+        } => {
             let stack = store.stack_by_name(name)?;
             let revision = match to {
                 Some(to) => stack.revisions().find(|revision| revision.number == *to),
                 None => stack.last_good(),
             };
-            Some(revision?.spec.service_specs().cloned().collect())
+            let file = restored(store, stack, revision?, *with_secrets).spec;
+            Some(Vec::from_iter(file.service_specs().cloned()))
         }
         _ => None,
     };

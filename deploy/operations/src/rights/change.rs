@@ -10,7 +10,7 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::data::mover;
 use shoal_manager_core::services::revision;
-use shoal_manager_core::services::stack::with_protection;
+use shoal_manager_core::services::stack::{restored, with_protection};
 use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points::together;
 use shoal_proto::control::{ControlRequest, StackRequest};
@@ -26,7 +26,7 @@ use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
 use super::{Caller, guards, ports, routes, settings};
 
-/// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
+/// Fails unless the caller may make the change. A deployer's rollback that names no revision gets the number of the
 /// checked revision, because the leader might choose another one.
 pub(crate) fn check_change(
     caller: &Caller,
@@ -94,7 +94,16 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
             service(scope, spec, Some(&present.spec), None)
         }
         Request::RollbackService { id, version: _ } => {
-            let (scope, present) = deployer.service(*id)?;
+            let id = *id;
+            let (scope, present) = deployer.service(id)?;
+            if let Some(target) =
+                revision::default_target(deployer.store, present, SystemClock.now())
+            {
+                let steering = Steering::RollBackTo(target.revision.number);
+                *request = Request::SteerService { id, steering };
+                return service(scope, &target.spec, Some(&present.spec), None);
+            }
+
             let previous = present.previous_spec.as_deref();
             previous.map_or(Ok(()), |spec| {
                 service(scope, spec, Some(&present.spec), None)
@@ -109,7 +118,11 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
         Request::RemoveService(id) => deployer.service(*id).map(drop),
 
         Request::DeployStack(request) => deployment(deployer, request),
-        Request::RollbackStack { name, to } => stack_rollback(deployer.stack(name)?, to),
+        Request::RollbackStack {
+            name,
+            to,
+            with_secrets,
+        } => stack_rollback(deployer.stack(name)?, to, *with_secrets),
         Request::RemoveStack(name) => deployer.stack(name).map(drop),
 
         Request::CreateNetwork(spec) => network(deployer.member(&spec.labels)?, spec),
@@ -247,20 +260,18 @@ fn deployment(deployer: Deployer<'_>, request: &StackRequest) -> Verdict {
         .try_for_each(|one| stack_service(scope, &one.spec, Some(request)))
 }
 
-fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
-    let target = scope
-        .store
-        .stack_by_name(scope.stack)
-        .and_then(|stack| match *to {
-            Some(number) => stack.revisions().find(|revision| revision.number == number),
-            None => stack.last_good(),
-        });
-    let target = target.ok_or_else(|| Refusal::missing("revision to return to"))?;
+fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>, with_secrets: bool) -> Verdict {
+    let missing = || Refusal::missing("revision to return to");
+    let stack = scope.store.stack_by_name(scope.stack).ok_or_else(missing)?;
+    let target = match *to {
+        Some(number) => stack.revisions().find(|revision| revision.number == number),
+        None => stack.last_good(),
+    };
+    let target = target.ok_or_else(missing)?;
 
     *to = Some(target.number);
-    target
-        .spec
-        .service_specs()
+    let file = restored(scope.store, stack, target, with_secrets).spec;
+    file.service_specs()
         .try_for_each(|spec| stack_service(scope, spec, None))
 }
 

@@ -240,7 +240,7 @@ fn check_files(
     for wanted in &container.secrets {
         let secret = match file {
             Some(file) if file.secrets.iter().any(|own| own.name == wanted.name) => continue,
-            Some(_) => scope.store.secret_by_name(&wanted.name),
+            Some(_) => scope.store.secret_meant_by(&wanted.name),
             None => scope.store.secret(wanted.id),
         };
         check_use(
@@ -253,7 +253,7 @@ fn check_files(
     for wanted in &container.configs {
         let config = match file {
             Some(file) if file.configs.iter().any(|own| own.name == wanted.name) => continue,
-            Some(_) => scope.store.config_by_name(&wanted.name),
+            Some(_) => scope.store.config_meant_by(&wanted.name),
             None => scope.store.config(wanted.id),
         };
         check_use(

@@ -114,7 +114,7 @@ fn content<'a>(
         return Some(&store.secret(secret.id)?.spec.data[..]);
     };
     let new = file.secrets.iter().find(|one| one.name == secret.name);
-    let stored = || Some(&store.secret_by_name(&secret.name)?.spec);
+    let stored = || Some(&store.secret_meant_by(&secret.name)?.spec);
     Some(&new.or_else(stored)?.data[..])
 }
 

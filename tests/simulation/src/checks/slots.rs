@@ -20,7 +20,10 @@ struct Slot {
 /// Number of tasks in one slot that may run at the same time.
 fn surge(service: &Service) -> u32 {
     let previous = service.previous_spec.as_deref();
-    let specs = [Some(&service.spec), previous];
+    // The previous spec is the last one that has worked, and a later one may have left its tasks.
+    let mut former = service.history.iter().map(|former| &former.spec);
+    let left = former.rfind(|spec| spec.task != service.spec.task);
+    let specs = [Some(&service.spec), previous, left];
     let configs = specs
         .iter()
         .flatten()

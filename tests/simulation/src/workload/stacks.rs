@@ -19,6 +19,7 @@ pub(super) fn request(random: &mut StdRng) -> ControlRequest {
         1 | 2 => ControlRequest::RollbackStack {
             name: STACK.to_owned(),
             to: None,
+            with_secrets: false,
         },
         _ => deploy(random),
     }

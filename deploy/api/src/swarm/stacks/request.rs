@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_manager_core::services::revision::Logins;
 use shoal_manager_core::store::Store;
 use shoal_operations::admission::{Admitted, Digests, Lookup, prepare_image};
 use shoal_operations::rights::{Caller, inherits_login};
@@ -104,6 +105,8 @@ fn stack(
         store,
         networks: &wanted.networks,
     };
+    let stored = store.stack_by_name(name);
+    let logins = stored.map(|stack| Logins::of_stack(store, stack));
     let mut lookups = Vec::new();
     for given in &body.services {
         let subject = format!("service {}", given.spec.name);
@@ -111,7 +114,11 @@ fn stack(
         let mut converted =
             service(context, caller, &names, given).map_err(|error| error.about(&subject))?;
         let with_login = known.filter(|known| inherits_login(caller, &converted.spec, known));
-        services::add_credentials(&mut converted.spec, &given.registry_auth, with_login);
+        let header = match &logins {
+            Some(logins) => services::or_stored(&given.registry_auth, logins, &converted.spec),
+            None => given.registry_auth.as_str(),
+        };
+        services::add_credentials(&mut converted.spec, header, with_login);
         lookups.push(prepare_image(
             &mut converted.spec,
             known,

@@ -11,8 +11,8 @@ use crate::parse::message::MessageFlag;
 /// Revert changes to a service's configuration
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:
-  shoal service rollback web                  restore the spec from before the last update
-  shoal service rollback --to last-good web   restore the newest earlier spec that has worked")]
+  shoal service rollback web                  restore the last other revision that has worked
+  shoal service rollback --to 3 web           restore a revision from the history")]
 pub(crate) struct RollbackArgs {
     /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]

@@ -74,7 +74,7 @@ impl HistoryArgs {
     }
 }
 
-/// Return all services, secrets and configs of a stack to an earlier revision
+/// Return all services and configs of a stack to an earlier revision
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   shoal stack rollback shop
@@ -83,6 +83,9 @@ pub(super) struct RollbackArgs {
     /// Revision from "stack history" (default: the last one that was deployed before the newest)
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
+    /// Also restore the old contents of secrets
+    #[arg(long)]
+    with_secrets: bool,
     #[command(flatten)]
     message: MessageFlag,
     #[command(flatten)]
@@ -95,6 +98,7 @@ impl RollbackArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let call = context.client.post(super::path(&self.stack) + "/rollback");
         let call = call.query_some("message", self.message.message);
+        let call = call.query_if("with-secrets", self.with_secrets);
         self.wait
             .submit(context, &self.stack, call.query_some("to", self.to))
             .await

@@ -99,7 +99,7 @@ function changeImage({ ID, Name, Image }) {
 }
 
 /**
- * Without a revision, the dialog offers all earlier ones.
+ * Without a revision, the dialog offers all earlier ones, first the one that `service rollback` takes.
  * @type {(service: Service, revision?: Revision) => void}
  */
 export function rollBack({ ID, Name }, revision) {
@@ -120,7 +120,13 @@ export function rollBack({ ID, Name }, revision) {
 /** @param {{id: string}} props */
 function EarlierRevisions({ id }) {
   const history = useResource("/shoal/v1/services/*/history", id);
-  return loaded(history, (all) => revisionChoice(all.slice(0, -1).reverse()));
+  return loaded(history, (all) => {
+    const earlier = all.slice(0, -1).reverse();
+    return revisionChoice([
+      ...earlier.filter((one) => one.IsRollbackTarget),
+      ...earlier.filter((one) => !one.IsRollbackTarget),
+    ]);
+  });
 }
 
 /** @param {Revision[]} revisions */

@@ -102,6 +102,7 @@ fn expect_change(mut store: Store, spec: &ServiceSpec, expected: &str) {
         ControlRequest::RollbackStack {
             name: "shop".into(),
             to: None,
+            with_secrets: false,
         },
     ] {
         expect(&store, request, expected);
@@ -445,6 +446,7 @@ fn a_revision_that_cannot_be_checked_does_not_reach_the_leader() {
         ControlRequest::RollbackStack {
             name: "shop".into(),
             to: None,
+            with_secrets: false,
         },
     ] {
         expect(&store(), request, "does not exist");
