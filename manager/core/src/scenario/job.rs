@@ -158,6 +158,53 @@ fn an_update_begins_a_run_after_the_old_tasks_have_stopped() {
 }
 
 #[test]
+fn a_label_repeats_only_a_job_that_has_not_completed() {
+    let label = |world: &mut World, id: ServiceId, value: &str| {
+        world.update(id, |spec| {
+            spec.labels.insert("team".into(), value.into());
+        });
+        world.run();
+    };
+    for spec in [job(1, 1), global_job()] {
+        let (mut world, id) = started(1, spec);
+        label(&mut world, id, "shop");
+        complete(&mut world, id);
+        assert_eq!(runs(&world, id), [Replaced, Completed]);
+
+        label(&mut world, id, "sales");
+        assert_eq!(runs(&world, id), [Replaced, Completed]);
+        assert!(!world.service(id).job.is_deferred);
+
+        world.update(id, |spec| {
+            spec.labels.clear();
+            image(spec, "web:2");
+        });
+        world.run();
+        assert_eq!(runs(&world, id), [Replaced, Completed, Running]);
+    }
+}
+
+#[test]
+fn a_completed_job_stays_completed_in_a_rollback() {
+    let (mut world, id) = started(1, job(1, 1));
+    complete(&mut world, id);
+    world.update(id, |spec| image(spec, "web:2"));
+    world.run();
+    complete(&mut world, id);
+
+    let version = world.service(id).meta.version;
+    world
+        .request(ControlRequest::RollbackService { id, version })
+        .unwrap();
+    world.run();
+    assert_eq!(runs(&world, id), [Completed, Completed]);
+    assert_eq!(Progress::of(&world.store, &world.service(id)).completed, 1);
+
+    run_again(&mut world, id, false).unwrap();
+    assert_eq!(world.running(id)[0].spec.container.image, "web:1");
+}
+
+#[test]
 fn a_job_fails_when_its_attempts_are_used_up() {
     for spec in [job(1, 1), global_job()] {
         for fate in [Fate::Fails, Fate::Rejected] {

@@ -29,7 +29,7 @@ use shoal_proto::object::{Service, Task};
 use self::attempts::{Outcome, decisive, takes_new_nodes, takes_part};
 pub(crate) use self::failure::{describe_failed, name_slots};
 pub(crate) use self::progress::Progress;
-pub(crate) use self::run::{accept_spec, does_same_work, mark_imported, run_now};
+pub(crate) use self::run::{accept_spec, does_same_work, has_completed, mark_imported, run_now};
 pub(crate) use self::spec::validate;
 use crate::slot::{Eligible, tasks_in};
 use crate::store::Store;

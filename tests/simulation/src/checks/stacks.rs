@@ -42,10 +42,12 @@ fn is_met(store: &Store, stack: &Stack, step: &Step, condition: Condition) -> bo
         .and_then(|id| store.service(id))
         .is_none_or(|service| {
             let runs = &service.job.runs;
-            runs.iter().all(|run| run.iteration > step.spec_version)
-                || runs.iter().any(|run| {
-                    run.iteration >= step.spec_version && run.state == RunState::Completed
-                })
+            // A rollback gives a completed job a new version, but no new run.
+            let first = service.job.iteration_of(step.spec_version);
+            runs.iter().all(|run| run.iteration > first)
+                || runs
+                    .iter()
+                    .any(|run| run.iteration >= first && run.state == RunState::Completed)
         })
 }
 

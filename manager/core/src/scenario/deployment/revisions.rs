@@ -137,11 +137,28 @@ fn a_prune_keeps_an_inactive_service_and_names_each_removal() {
 }
 
 #[test]
-fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
+fn a_rollback_repeats_no_completed_migration() {
     let mut shop = Shop::deployed();
     shop.set_image("migrate", "migrate:2");
     shop.set_image("app", "app:2");
     shop.deploy();
+
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(shop.image("app"), "app:1");
+    assert_eq!((shop.image("migrate"), shop.migrations()), ("migrate:1", 2));
+
+    shop.deploy();
+    assert_eq!(shop.migrations(), 3);
+}
+
+#[test]
+fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
+    let mut shop = Shop::deployed();
+    shop.set_image("migrate", "crash");
+    shop.set_image("app", "app:2");
+    shop.send().unwrap();
+    shop.fail_with("non-zero exit");
 
     shop.world.fates.insert("migrate:1".into(), Fate::Fails);
     shop.roll_back(None).unwrap();

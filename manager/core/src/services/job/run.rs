@@ -12,18 +12,20 @@ use shoal_proto::time::Timestamp;
 use super::Progress;
 use super::failure::note_result;
 use super::overlap::awaited_nodes;
+use crate::slot::direction::{changes_tasks, is_going_back};
 use crate::store::calendar::Calendar;
 
 /// Number of runs that a job remembers, unless more than these go on.
 const KEPT_RUNS: usize = 10;
 
 /// Completes a request that gives a job a spec; `old` is `None` for a new one. As in Swarm, each such request
-/// begins a run, unless the job has or had a schedule, or has done this work before its import.
-/// Does nothing to other services.
+/// begins a run, unless the job has or had a schedule, has done this work before its import, or has completed and is
+/// only relabelled or rolled back. Does nothing to other services.
 pub(crate) fn accept_spec(old: Option<&Service>, service: &mut Service, now: Timestamp) {
     if !service.spec.mode.is_job() {
         return;
     }
+    let settled = old.filter(|old| stays_completed(old, service));
     service.update_status = None;
 
     let before = old.map(|old| old.spec.schedule.clone()).unwrap_or_default();
@@ -41,11 +43,29 @@ pub(crate) fn accept_spec(old: Option<&Service>, service: &mut Service, now: Tim
     service.job.is_imported &= old.is_some_and(|old| does_same_work(old, &service.spec));
     service.job.is_deferred =
         schedule.cron.is_some() || before.cron.is_some() || service.job.is_imported;
-    if !service.job.is_deferred {
+    if let Some(old) = settled {
+        // Docker's CLI would wait until the run has the completions of the new spec.
+        service.job.is_deferred |= old.job.is_deferred || old.spec.mode != service.spec.mode;
+    } else if !service.job.is_deferred {
         // The run takes the next version, whether or not the request has changed the tasks.
         service.spec_version = old.map_or(0, |old| old.spec_version);
         begin(service, None, now);
     }
+}
+
+/// Returns whether the latest run has completed, and no earlier one goes on.
+pub(crate) fn has_completed(service: &Service) -> bool {
+    let state = service.job.run().map(|run| run.state);
+    state == Some(RunState::Completed) && !service.job.is_running()
+}
+
+/// Returns whether the completed run of `old` also counts for `new`. A seed or an old migration would overwrite newer
+/// data. An unchanged spec is different, because it is Swarm's way to repeat a job.
+fn stays_completed(old: &Service, new: &Service) -> bool {
+    let is_relabelled = old.spec.labels != new.spec.labels
+        && old.spec.mode == new.spec.mode
+        && !changes_tasks(&old.spec, &new.spec);
+    has_completed(old) && (is_relabelled || is_going_back(new))
 }
 
 /// Takes back the first run of a new job, because the job has run in another cluster.

@@ -264,12 +264,13 @@ fn with_spec(
     now: Timestamp,
 ) -> Result<Service, Failure> {
     let keeps_tasks = has_same_tasks(&present.spec, &spec);
-    if spec.mode.is_job() {
+    let stays_completed = stack.revision.rollback_to.is_some() && job::has_completed(present);
+    if spec.mode.is_job() && !stays_completed {
         let keeps_run =
             keeps_tasks && spec.mode == present.spec.mode && spec.schedule == present.spec.schedule;
         let mut updated = revision::update(store, present, spec, now);
         if keeps_run {
-            // Every update begins a run, but new labels or credentials are no reason to repeat a migration.
+            // An update may begin a run, but new settings or credentials are no reason to repeat a migration.
             updated.job = present.job.clone();
             updated.spec_version = present.spec_version;
         } else if updated.job.is_deferred
@@ -283,7 +284,8 @@ fn with_spec(
         return Ok(updated);
     }
 
-    let Some(number) = stack.revision.rollback_to.filter(|_| !keeps_tasks) else {
+    let target = stack.revision.rollback_to;
+    let Some(number) = target.filter(|_| !keeps_tasks || stays_completed) else {
         revision::check_growth(store, present, &spec, now)?;
         return Ok(revision::update(store, present, spec, now));
     };
