@@ -200,6 +200,9 @@ pub enum ControlRequest {
     JudgeSite {
         id: ServiceId,
         failure: Option<SiteFailure>,
+        /// The number of a blamed revision that has served well since; `None` if there is none.
+        #[serde(default)]
+        acquitted: Option<u64>,
     },
     /// Makes a step of the autoscaler, if the service still has the step's first number. Not part of the user API.
     Autoscale {

@@ -225,7 +225,11 @@ pub fn plan_request(
         ControlRequest::Problems(request) => Ok(done(ledger::plan(store, request, now))),
         ControlRequest::Receivers(request) => receivers::plan(store, request, now).map(done),
         ControlRequest::JudgeCanaries(judgement) => requests::judge(store, *judgement, now),
-        ControlRequest::JudgeSite { id, failure } => Ok(requests::site(store, *id, *failure, now)),
+        ControlRequest::JudgeSite {
+            id,
+            failure,
+            acquitted,
+        } => Ok(requests::site(store, *id, *failure, *acquitted, now)),
         ControlRequest::Autoscale { id, step } => requests::autoscale(store, *id, step, now),
         ControlRequest::ReportVolumes { node, report } => {
             Ok(done(volumes::report::changes(store, *node, report)))

@@ -151,7 +151,8 @@ pub struct SiteFailure {
     /// The requests in the minute before the finding.
     pub requests: u64,
     pub failures: u64,
-    /// The revision whose update came shortly before the failures; `None` if there was no such update.
+    /// The revision whose update came shortly before the failures; `None` if there was no such update, or if a
+    /// dependency of the service is at fault.
     pub revision: Option<u64>,
 }
 

@@ -102,6 +102,7 @@ pub(super) fn site(
     store: &Store,
     id: ServiceId,
     mut failure: Option<SiteFailure>,
+    acquitted: Option<u64>,
     now: Timestamp,
 ) -> Planned {
     let Some(service) = find(store, id) else {
@@ -109,17 +110,16 @@ pub(super) fn site(
     };
 
     let mut judged = Service::clone(service);
-    match (&mut failure, &service.site_failure) {
-        // The failure has only changed its kind.
-        (Some(new), Some(old)) => {
-            new.since = old.since;
-            new.revision = old.revision;
-        }
-        (Some(new), None) => {
-            judged.revision = Some(revision::judged(store, service, now));
-            new.revision = revision::blame(&mut judged, new.since);
-        }
-        (None, _) => {}
+    // The failure has only changed its kind or its culprit.
+    if let Some((new, old)) = failure.as_mut().zip(service.site_failure.as_deref()) {
+        new.since = old.since;
+    }
+    if let Some(culprit) = failure.and_then(|one| one.revision) {
+        judged.revision = Some(revision::judged(store, service, now));
+        revision::blame(&mut judged, culprit);
+    }
+    if let Some(number) = acquitted {
+        revision::acquit(&mut judged, number);
     }
     judged.site_failure = failure.map(Box::new);
     done(Vec::from_iter(

@@ -66,7 +66,7 @@ pub fn find(store: &Store, outside: &Outside, now: Timestamp) -> Vec<Trouble> {
     let mut all = cluster::all(store, voters);
     all.extend(nodes::all(store, voters.unwrap_or_default()));
     all.extend(services::all(store, now));
-    all.extend(store.services().filter_map(|one| sites::of(one)));
+    all.extend(store.services().filter_map(|one| sites::of(store, one)));
     all.extend(data::all(store));
     all.extend(backups::all(store));
     let hosts = outside.certificates.iter();

@@ -1,5 +1,6 @@
 //! Deployments of stacks. Most tests use a database, a migration and an application, which start in this order.
 
+mod blame;
 mod decisions;
 mod failures;
 mod imported;

@@ -135,7 +135,13 @@ impl Observer {
             let watch = self.watches.get_mut(&id);
             let failure = watch.and_then(|watch| watch.observe(store, service, answers, now));
             let has_changed = failure != service.site_failure.as_deref().copied();
-            has_changed.then_some(ControlRequest::JudgeSite { id, failure })
+            let sound = self.watches.get(&id).filter(|_| failure.is_none());
+            let acquitted = sound.and_then(|watch| watch.acquitted(service, now));
+            (has_changed || acquitted.is_some()).then_some(ControlRequest::JudgeSite {
+                id,
+                failure,
+                acquitted,
+            })
         });
         verdicts.chain(steps).chain(sites).collect()
     }

@@ -26,7 +26,7 @@ use crate::slot::direction::{
 use crate::store::Store;
 pub(crate) use author::attribute_service;
 pub use author::{attribute, is_admin};
-pub(crate) use blame::blame;
+pub(crate) use blame::{acquit, blame, suspect};
 pub(crate) use bounds::{for_update, keeping_replicas, scales_itself};
 pub use history::{current, last_good, scaled_like};
 pub(crate) use history::{is_same, judged, with_comparison};

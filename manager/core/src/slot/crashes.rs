@@ -56,7 +56,8 @@ pub(super) fn is_steady(task: &Task, now: Timestamp) -> bool {
     task.is_serving() && now.since(task.running_since) > CRASH_WINDOW
 }
 
-/// Returns whether the current spec is in a quick loop in some slot, and runs steadily in none.
+/// Returns whether the current spec is in a quick loop in some slot, and runs steadily in none. Crashes while a
+/// dependency is down say nothing about the spec.
 pub(crate) fn is_crash_looping(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
     let mut freshness = Freshness::new(service);
     let mut is_current = |task: &Arc<Task>| !freshness.is_dirty(store, task);
@@ -72,6 +73,7 @@ pub(crate) fn is_crash_looping(store: &Store, service: &Arc<Service>, now: Times
     let slots = Slots::read(store, service.id);
     let mut last_tasks = slots.iter().filter_map(|(_, slot)| newest(slot));
     last_tasks.any(|task| crashes(task) >= LOOP && is_current(task))
+        && store.down_dependency(service).is_none()
 }
 
 impl Lineage<'_> {

@@ -1,10 +1,11 @@
 //! The stacks of the store, and their members.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::id::{ClusterId, StackId};
-use shoal_proto::object::Service;
 use shoal_proto::object::stack::{NAMESPACE_LABEL, Stack, StackState};
+use shoal_proto::object::{Service, TaskState};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
@@ -77,6 +78,37 @@ impl Store {
             Object::Service(service) if !service.pending_delete => Some(service),
             _ => None,
         })
+    }
+
+    /// Returns the name of a service that is down, and on which `service` depends, directly or through others.
+    pub(crate) fn down_dependency(&self, service: &Service) -> Option<&str> {
+        let stack = self.stack_by_name(service.spec.labels.get(NAMESPACE_LABEL)?)?;
+        let file = &stack.revision.spec.services;
+        let mut open = vec![file.get(&service.spec.name)?];
+        let mut seen = BTreeSet::new();
+        while let Some(dependent) = open.pop() {
+            for name in dependent
+                .depends_on
+                .keys()
+                .filter(|name| seen.insert(*name))
+            {
+                let found = self.service_by_name(name);
+                if found.is_none_or(|one| self.is_service_down(one)) {
+                    return Some(name.as_str());
+                }
+                open.extend(file.get(name));
+            }
+        }
+        None
+    }
+
+    /// Returns whether no task of a service runs. A job, or a service that has done its work, needs none.
+    fn is_service_down(&self, service: &Service) -> bool {
+        let mut tasks = self.tasks_of_service(service.id);
+        !service.spec.mode.is_job()
+            && self.running_tasks(service.id) == 0
+            && (service.spec.mode.is_stopped()
+                || tasks.any(|task| task.status.state != TaskState::Complete))
     }
 
     pub(super) fn track_membership(&mut self, before: Option<&Object>, after: Option<&Object>) {

@@ -49,7 +49,7 @@ pub(super) fn findings(
     } = case;
     let mut troubles = of_ports(case);
     troubles.extend(trouble::around(store, service, hosts, now));
-    troubles.extend(sites::of(service));
+    troubles.extend(sites::of(store, service));
     troubles.extend(jobs::of_runs(store, service));
     let mut findings = Vec::from_iter(troubles.into_iter().filter_map(Finding::of));
 

@@ -79,7 +79,7 @@ impl<'a> ServiceHealth<'a> {
             rate(service, &tasks, error.unwrap_or_default())
         });
         // Visitors who get errors matter more than a canary or a missing replica.
-        let failing = sites::of(service).and_then(|one| Health::of(&one));
+        let failing = sites::of(store, service).and_then(|one| Health::of(&one));
         let is_bad = health.condition.name_and_urgency().1 == Urgency::Bad;
         let health = failing.filter(|_| !is_bad).unwrap_or(health);
         Self {

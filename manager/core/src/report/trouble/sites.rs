@@ -5,8 +5,9 @@ use shoal_proto::object::Service;
 use super::services::about;
 use super::{Kind, Trouble};
 use crate::services::decisions::is_watched;
+use crate::store::Store;
 
-pub(in crate::report) fn of(service: &Service) -> Option<Trouble> {
+pub(in crate::report) fn of(store: &Store, service: &Service) -> Option<Trouble> {
     let failure = service
         .site_failure
         .as_ref()
@@ -32,6 +33,10 @@ pub(in crate::report) fn of(service: &Service) -> Option<Trouble> {
         ),
     };
     let mut trouble = about(service, kind, fact, &detail).with_advice(advice);
+    if let Some(name) = store.down_dependency(service) {
+        trouble.next = format!("shoal service why {name}");
+        return Some(trouble.with_advice(format!("it depends on {name}, which is down")));
+    }
     let Some(revision) = failure.revision else {
         return Some(trouble);
     };

@@ -100,6 +100,22 @@ fn a_revision_stays_blamed_when_its_visitors_have_gone() {
 }
 
 #[test]
+fn a_blamed_revision_is_good_again_when_it_has_served_well() {
+    let (mut web, mut load) = site();
+    load.broken = Some("web:2");
+    web.deploy("web:2");
+    load.run(&mut web.world, 60);
+    web.relabel();
+    assert_eq!(web.last_good_number(), 1);
+
+    load.broken = None;
+    load.run(&mut web.world, 65);
+    assert_eq!(web.last_good_number(), 2);
+    web.deploy("web:3");
+    assert_eq!(web.last_good_number(), 3);
+}
+
+#[test]
 fn failures_long_after_an_update_leave_its_revision_good() {
     let (mut web, mut load) = site();
     web.deploy("web:2");

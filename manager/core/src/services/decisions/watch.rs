@@ -17,6 +17,8 @@ use shoal_proto::time::Timestamp;
 use super::meter::Meter;
 use super::verdict::rate;
 use super::{Answers, PERIOD};
+use crate::services::revision;
+use crate::slot::direction::is_unfinished;
 use crate::store::Store;
 
 const DEFAULT_PERCENT: u8 = 10;
@@ -42,6 +44,8 @@ pub(super) struct Watch {
     rounds: VecDeque<Round>,
     /// The refusals since the last request that has reached a task; `None` if there was none.
     refusals: Option<Span>,
+    /// The last round in which a dependency was down; `None` if a failure has been judged since, or if none was down.
+    outage_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -92,17 +96,66 @@ impl Watch {
             0 => self.add(Outcomes::default(), now),
             _ => self.add(outcomes, now),
         }
+        if store.down_dependency(service).is_some() {
+            self.outage_at = Some(now);
+        }
 
         let percent = service.spec.failure_percent.unwrap_or(DEFAULT_PERCENT);
         let stored = service.site_failure.as_deref().copied();
         let found = self.find(percent, now);
-        match stored {
+        let failure = match stored {
             // The figures of a failure are written once, because each change is a write to raft.
             Some(stored) if found.is_none_or(|one| one.is_refusing == stored.is_refusing) => {
                 (found.is_some() || self.lingers(stored, percent, now)).then_some(stored)
             }
             _ => found,
+        }?;
+        let revision = self.culprit(service, found, now);
+        Some(SiteFailure {
+            revision,
+            ..failure
+        })
+    }
+
+    /// Returns the revision that is blamed for a failure. `found` is `None` while the stored failure only lingers.
+    fn culprit(
+        &mut self,
+        service: &Service,
+        found: Option<SiteFailure>,
+        now: Timestamp,
+    ) -> Option<u64> {
+        let stored = service.site_failure.as_deref();
+        let Some(found) = found else {
+            return stored?.revision;
+        };
+        // The finding may come after the dependency has returned.
+        let is_excused = |at: Timestamp| found.since <= at && now.since(at) < MEMORY;
+        if self.outage_at.is_some_and(is_excused) {
+            return None;
         }
+
+        // A failure is judged once, and again if it outlasts an outage.
+        match (stored, self.outage_at.take()) {
+            (Some(stored), None) => stored.revision,
+            _ => revision::suspect(service, found.since),
+        }
+    }
+
+    /// Returns the number of the current revision if it is blamed, but has served the last minute well. During an
+    /// update, the answers may come from older tasks.
+    pub(super) fn acquitted(&self, service: &Service, now: Timestamp) -> Option<u64> {
+        let current = service.revision.as_ref();
+        let blamed = current.filter(|one| one.has_failed_requests && !is_unfinished(service))?;
+        let percent = service.spec.failure_percent.unwrap_or(DEFAULT_PERCENT);
+        let (_, requests) = self.last_minute(now);
+        let has_served = requests >= FEWEST_REQUESTS && !self.has_errors(percent, now);
+        has_served.then_some(blamed.number)
+    }
+
+    /// Returns whether half of the share that makes a failure has failed in the last minute.
+    fn has_errors(&self, percent: u8, now: Timestamp) -> bool {
+        let (failures, requests) = self.last_minute(now);
+        rate(failures, requests) >= f64::from(percent) / 200.0
     }
 
     fn add(&mut self, outcomes: Outcomes, now: Timestamp) {
@@ -149,10 +202,9 @@ impl Watch {
 
     /// Returns whether it is too early to end a failure. A new leader first watches for a minute.
     fn lingers(&self, stored: SiteFailure, percent: u8, now: Timestamp) -> bool {
-        let (failures, requests) = self.last_minute(now);
         let has_traces = match stored.is_refusing {
             true => self.refusals.is_some(),
-            false => rate(failures, requests) >= f64::from(percent) / 200.0,
+            false => self.has_errors(percent, now),
         };
         has_traces || now.since(self.began) < MINUTE
     }

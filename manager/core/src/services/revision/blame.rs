@@ -1,4 +1,5 @@
-//! Finds the update after which the requests of a service began to fail, and keeps its revisions from being good.
+//! Finds the update after which the requests of a service began to fail, and keeps its revisions from being good
+//! until they have served well.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use crate::slot::direction::changes_tasks;
 
 /// Failures that begin later after an update are not blamed on it.
 const SUSPICION: Duration = Duration::from_secs(600);
+const FAILED_REQUESTS: &str = "its routed requests failed";
 
 /// Returns whether two specs differ only in ways that no request notices.
 pub(super) fn serves_alike(old: &ServiceSpec, new: &ServiceSpec) -> bool {
@@ -22,25 +24,47 @@ pub(super) fn mark(revision: &mut Revision) {
     revision.has_failed_requests = true;
     if revision.outcome == Outcome::Good {
         revision.outcome = Outcome::Failed;
-        "its routed requests failed".clone_into(&mut revision.message);
+        FAILED_REQUESTS.clone_into(&mut revision.message);
     }
 }
 
-/// Marks the revisions that are suspected of the failures that began at `since`, and returns the first one's number.
-/// The service must have the record of its current revision.
-pub(crate) fn blame(service: &mut Service, since: Timestamp) -> Option<u64> {
-    let suspects = suspects(service, since)?;
-    let history = service.history.iter_mut();
-    let former = history.map(|former| &mut Arc::make_mut(former).revision);
-    let all = former.chain(&mut service.revision);
-    all.filter(|one| suspects.contains(&one.number))
-        .for_each(mark);
-    suspects.first().copied()
+fn unmark(revision: &mut Revision) {
+    revision.has_failed_requests = false;
+    if revision.outcome == Outcome::Failed && revision.message == FAILED_REQUESTS {
+        revision.outcome = Outcome::Good;
+        revision.message.clear();
+    }
 }
 
-/// Returns the last revision before `since` that has changed the tasks or the routes, with the later ones that serve
-/// alike. Returns `None` if that was long before.
-fn suspects(service: &Service, since: Timestamp) -> Option<Vec<u64>> {
+/// Marks the revision with this number, and its neighbours that serve alike. The service must have the record of its
+/// current revision.
+pub(crate) fn blame(service: &mut Service, number: u64) {
+    change_version(service, number, mark);
+}
+
+/// Takes the mark from the revision with this number, and from its neighbours that serve alike.
+pub(crate) fn acquit(service: &mut Service, number: u64) {
+    change_version(service, number, unmark);
+}
+
+fn change_version(service: &mut Service, number: u64, change: fn(&mut Revision)) {
+    let history = service.history.iter_mut().map(Arc::make_mut);
+    let former = history.map(|one| (&mut one.revision, &one.spec));
+    let spec = &service.spec;
+    let current = service.revision.as_mut().map(|one| (one, spec));
+    let mut all = Vec::from_iter(former.chain(current));
+    for version in all.chunk_by_mut(|old, new| serves_alike(old.1, new.1)) {
+        if version.iter().any(|one| one.0.number == number) {
+            for (revision, _) in version {
+                change(revision);
+            }
+        }
+    }
+}
+
+/// Returns the number of the last revision before `since` that has changed the tasks or the routes. Returns `None` if
+/// that was long before.
+pub(crate) fn suspect(service: &Service, since: Timestamp) -> Option<u64> {
     let former = service.history.iter().map(|one| (&one.revision, &one.spec));
     let all = Vec::from_iter(former.chain([(service.revision.as_ref()?, &service.spec)]));
     let versions = Vec::from_iter(all.chunk_by(|old, new| serves_alike(old.1, new.1)));
@@ -64,8 +88,7 @@ fn suspects(service: &Service, since: Timestamp) -> Option<Vec<u64>> {
     let good = before.rfind(|(revision, _)| revision.outcome == Outcome::Good);
     let is_return = good.is_some_and(|(_, good)| serves_alike(good, spec));
 
-    let numbers = versions[index].iter().map(|(revision, _)| revision.number);
-    (since.since(ended_at) <= SUSPICION && !is_return).then(|| numbers.collect())
+    (since.since(ended_at) <= SUSPICION && !is_return).then_some(revision.number)
 }
 
 /// Marks the version that `new` has just left, if the failures of an update have lasted through it. An attempt to mend
