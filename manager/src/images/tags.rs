@@ -108,14 +108,12 @@ impl ManagerHandle {
             Some(service) => Deployed::of(&store, service, &question.tag),
             None => Deployed::latest(&store, &question.tag),
         };
-        let is_deployed_own = match &deployed {
-            Some(deployed) if deployed.source == DigestSource::ClusterTag => true,
-            Some(deployed) if search.is_complete => {
-                let exact = format!("{name}@{}", deployed.digest);
-                self.find_tag(&exact).await.has_own_image()
-            }
-            _ => false,
+        let exact = match deployed.as_ref().filter(|_| search.is_complete) {
+            Some(deployed) => self.find_tag(&format!("{name}@{}", deployed.digest)).await,
+            None => TagSearch::default(),
         };
+        let source = deployed.as_ref().map(|deployed| deployed.source);
+        let is_deployed_own = source == Some(DigestSource::ClusterTag) || exact.has_own_image();
         let latest = search.latest();
         let tagged = match latest.filter(|_| !is_alone || deployed.is_some()) {
             Some(latest) => Some(self.adopt_tag(latest.node, name, &search).await),
@@ -129,6 +127,7 @@ impl ManagerHandle {
             is_for_service: service.is_some(),
             deployed,
             is_deployed_own,
+            is_successor_gone: search.has_lost_successor_of(&exact),
         };
         decide(question, &facts)
     }

@@ -43,7 +43,7 @@ pub(super) async fn settle(
                 pin(spec, &found.image);
             }
             spec.digest_source = found.source;
-            return Ok(found.warning);
+            return found.obstacle.map_or(Ok(found.warning), Err);
         }
         None if image.contains('@') => {
             let known = service.and_then(|service| source_in(service, image));
@@ -63,7 +63,8 @@ fn is_forced(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         && new.task.container.image == old.task.container.image
 }
 
-/// Gives a spec the present image of its tag, if the cluster's tag has supplied its digest.
+/// Gives a spec the present image of its tag, if the cluster's tag has supplied its digest. A forced update also serves
+/// as a restart, so it only warns if that image is gone.
 async fn resolve_again(
     manager: &ManagerHandle,
     spec: &mut ServiceSpec,

@@ -73,6 +73,8 @@ pub struct Resolution {
     pub image: ImageDescriptor,
     pub source: DigestSource,
     pub warning: Option<String>,
+    /// The reason why a deployment of the tag has to fail; `None` unless a newer image than this one is known to be gone.
+    pub obstacle: Option<Failure>,
 }
 
 /// Returns whether a registry wants another login. As in dockerd, a pull reports this as "not found".

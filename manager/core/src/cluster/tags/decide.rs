@@ -23,6 +23,8 @@ pub struct Facts {
     pub deployed: Option<Deployed>,
     /// Whether the deployed image was built or loaded on a manager.
     pub is_deployed_own: bool,
+    /// Whether the tag has moved on from the deployed image, and was then removed.
+    pub is_successor_gone: bool,
 }
 
 /// Returns the image that a tag means. `None` means that the tag stays without a digest.
@@ -49,6 +51,7 @@ pub fn decide(question: &Question, facts: &Facts) -> Result<Option<Resolution>, 
             },
             source: deployed.source,
             warning: warning_for_kept(question, facts, deployed).or(silence),
+            obstacle: obstacle(question, facts),
         }));
     }
 
@@ -65,7 +68,21 @@ pub fn decide(question: &Question, facts: &Facts) -> Result<Option<Resolution>, 
         image: tagged?,
         source,
         warning: registry_warning(question, facts).or(silence),
+        obstacle: None,
     }))
+}
+
+/// Returns a failure if the newest image of the tag is gone. A registry that has not answered may still have it, but
+/// nobody pushes a plain name.
+fn obstacle(question: &Question, facts: &Facts) -> Option<Failure> {
+    let may_be_pushed = !question.tag.is_plain() && outage(question).is_some();
+    let name = &question.tag.familiar;
+    (facts.is_successor_gone && facts.is_complete && !may_be_pushed).then(|| {
+        Failure::conflict(format!(
+            "the newest image of {name} has been removed or pruned: build or load it again, or name an older \
+             image by its digest"
+        ))
+    })
 }
 
 /// Returns whether the managers' tag may be older than the image that the service runs.

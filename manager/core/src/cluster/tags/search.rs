@@ -65,6 +65,16 @@ impl TagSearch {
         self.latest().is_some_and(|latest| latest.is_own)
     }
 
+    /// Returns whether the manager of the stored tag has lost the tag, but still has an image of its own under the name
+    /// with a digest for which `exact` has asked. That name outlasts the tag only if the tag had moved to another image.
+    pub fn has_lost_successor_of(&self, exact: &Self) -> bool {
+        self.stored.as_ref().is_some_and(|stored| {
+            let former = exact.answers.get(&stored.node).copied().flatten();
+            let has_lost_tag = self.answers.get(&stored.node).is_some_and(Option::is_none);
+            has_lost_tag && former.is_some_and(|origin| origin.is_own)
+        })
+    }
+
     /// Returns the time at which a manager gave the tag, if that was after the stored tag.
     fn newly_given(&self, node: NodeId, origin: TagOrigin) -> Option<Timestamp> {
         let age_nanos = i64::try_from(origin.age_millis?)

@@ -47,6 +47,7 @@ fn resolve(name: &str, situation: &str) -> Option<Resolution> {
         is_for_service: true,
         deployed: (!has("first")).then_some(deployed),
         is_deployed_own: has("runs-own"),
+        is_successor_gone: has("moved"),
     };
     decide(&question, &facts).unwrap()
 }
@@ -97,6 +98,39 @@ fn a_registry_that_may_have_a_newer_image_is_named() {
             !situation.contains("pulled")
         );
     }
+}
+
+#[test]
+fn a_deployment_fails_only_if_the_newest_image_is_known_to_be_gone() {
+    for (name, situation, fails) in [
+        ("docker.io/library/web", "pruned moved", true),
+        ("docker.io/library/web", "pruned moved away", true),
+        ("docker.io/library/web", "retired moved", true),
+        ("docker.io/library/web", "pruned moved silent", false),
+        ("docker.io/library/web", "pruned", false),
+        ("docker.io/library/web", "moved", false),
+        ("reg.test/web", "pruned moved unknown", true),
+        ("reg.test/web", "pruned moved away", false),
+    ] {
+        let found = resolve(name, situation).unwrap();
+        assert_eq!(found.obstacle.is_some(), fails, "{name} {situation}");
+    }
+}
+
+#[test]
+fn an_own_image_that_outlasts_its_tag_shows_a_lost_successor() {
+    let mut search = TagSearch::default();
+    answer(&mut search, 1, Some(5), 10);
+    search.stored = search.to_store("web", &descriptor("old"));
+    let mut exact = TagSearch::default();
+    answer(&mut exact, 1, Some(5), 10);
+    assert!(!search.has_lost_successor_of(&exact), "still tagged");
+
+    search.answers.insert(NodeId::from_bits(1), None);
+    assert!(search.has_lost_successor_of(&exact));
+
+    answer(&mut exact, 1, None, 10);
+    assert!(!search.has_lost_successor_of(&exact), "only a copy");
 }
 
 fn answer(search: &mut TagSearch, node: u128, age_millis: Option<u64>, stamp: i64) {
