@@ -18,7 +18,7 @@ use self::logs::log_stream;
 use self::network::delivery::Delivery;
 use self::network::sockets::dial;
 use self::network::{delivery, files, links, sockets};
-use self::operations::{change, commit, create, remove, restart, start, stop, wait};
+use self::operations::{change, commit, create, processor, remove, restart, start, stop, wait};
 use self::show::{inspect, list, top};
 use crate::checkpoint::{self, CheckpointCreate, CheckpointSummary};
 use crate::engine::Inner;
@@ -114,6 +114,12 @@ impl Containers {
         request: &CreateRequest,
     ) -> Result<Vec<(String, shoal_image::Digest)>, Failure> {
         create::images_for(&self.inner, request)
+    }
+
+    /// Fails if a new image is for another processor, and the host has no emulator for it. An image is new if the caller
+    /// says so of its name, or if the name has moved away from a running container. An image that runs here passes.
+    pub fn check_processor(&self, image: &str, is_new_name: bool) -> Result<(), Failure> {
+        processor::check(&self.inner, image, is_new_name)
     }
 
     /// Creates a container as [`Self::create`] does, but only from these images.

@@ -38,6 +38,8 @@ pub enum Feature {
     ForwardedHost,
     /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.
     Guards,
+    /// A task tells its node whether an update tries a new image, which then has to suit the node's processor.
+    NewImages,
 }
 
 impl Feature {

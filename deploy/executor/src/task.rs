@@ -369,6 +369,12 @@ impl Controller for TaskController {
 
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {
         if self.found().is_none() {
+            // A start would fail only after the old task has stopped.
+            if self.task.by_update && !self.expects_container {
+                let image = &self.task.spec.container.image;
+                let containers = self.shared.engine.containers();
+                containers.check_processor(image, self.task.has_new_image)?;
+            }
             self.id = self.create().await?;
             self.is_fresh = true;
         }

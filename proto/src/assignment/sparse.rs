@@ -81,7 +81,7 @@ sparse_fields! {
 sparse_fields! {
     Task:
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse,
-    spec => Sparse, spec_version, awaits_port, stop_delay_ms,
+    spec => Sparse, spec_version, awaits_port, stop_delay_ms, has_new_image,
     desired_state, status => Sparse, networks, ports, not_before, restart, endpoint_mode,
     by_update, running_since, ended_at, default_log_driver, service_labels, data_left_on, by_move,
     named_resources, is_on_standby, restraint, slot_volumes

@@ -164,6 +164,9 @@ pub struct Task {
     /// Whether an update or a rollback created the task or a predecessor that it replaces. A
     /// failure of such a task counts as a failure of the update.
     pub by_update: bool,
+    /// Whether an update, and no rollback, gives the task another image than the proven one. Only the store sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_new_image: bool,
     /// Whether the task is unwanted only because its node went down, and no replacement was told to start. If the
     /// node returns now, it keeps the task.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -2,9 +2,11 @@
 
 use anyhow::ensure;
 use shoal_tests::builds::BuildClient;
-use shoal_tests::image::NAME;
+use shoal_tests::command::run_with_input;
+use shoal_tests::image::{self, NAME};
 use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
+use shoal_tests::wait::until;
 
 use crate::service::converged;
 
@@ -89,5 +91,42 @@ fn with_plugins_containers_builds_and_tasks_get_the_right_platform() -> anyhow::
     converged(&lab, "m1", "app", "1/1")?;
     let label = label(&client, &client.ok("ps -q")?)?;
     ensure!(label == format!("1-{OWN}"), "{label}");
+    lab.down()
+}
+
+#[test]
+fn an_update_to_a_foreign_or_pruned_image_leaves_the_old_task() -> anyhow::Result<()> {
+    let lab = Lab::up("unfit", 1, 1)?;
+    let import = |tag: &str, processor: &str, version: usize| {
+        let platform = format!("linux/{processor}");
+        let command = lab.docker_command("m1", &["import", "--platform", &platform, "-", tag]);
+        run_with_input(command, &image::large(version)?)?.ok()
+    };
+    import("app:1", OWN, 1)?;
+    let create = "service create -d --name app --stop-signal KILL --constraint node.role==manager";
+    lab.ok("m1", &format!("{create} app:1 sleep 1000"))?;
+    converged(&lab, "m1", "app", "1/1")?;
+    let old = lab.ok("m1", "ps -q")?;
+
+    import("app:1", OWN, 2)?;
+    lab.ok("m1", "image prune -af")?;
+    let update = ["service", "update", "-d", "--image", "app:1", "app"];
+    let refusal = lab.docker("m1", &update)?.refused()?;
+    ensure!(refusal.contains("the newest image of app:1"), "{refusal}");
+
+    // The host of the tests may have emulators.
+    if !std::path::Path::new("/proc/sys/fs/binfmt_misc/qemu-s390x").exists() {
+        import("app:2", "s390x", 3)?;
+        lab.ok(
+            "m1",
+            "service update -d --no-resolve-image --image app:2 app",
+        )?;
+        until(30, "the new task is rejected", || {
+            let tasks = lab.ok("m1", "service ps --no-trunc app")?;
+            ensure!(tasks.contains("is for linux/s390x"), "{tasks}");
+            Ok(())
+        })?;
+    }
+    ensure!(lab.ok("m1", "ps -q")? == old);
     lab.down()
 }

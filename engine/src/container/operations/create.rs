@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
+use super::processor::runs_natively;
 use crate::container::config::{defaults, merge};
 use crate::container::instance::Container;
 use crate::container::launch::own_files;
@@ -161,9 +162,7 @@ fn check_platform(request: &CreateRequest, image: &ImageRecord) -> Result<(), Fa
 /// an emulator for them (binfmt_misc).
 fn foreign_platform(actual: &Platform) -> Option<String> {
     let host = Platform::host();
-    // These processors also run programs with 32 bits.
-    let runs_too = [("amd64", "386"), ("arm64", "arm")];
-    if host.fits(actual) || runs_too.contains(&(&host.architecture, actual.go_architecture())) {
+    if runs_natively(&host, actual) {
         return None;
     }
     Some(format!(

@@ -394,6 +394,7 @@ impl Store {
             restart: new.restart.clone(),
             endpoint_mode: spec.endpoint.mode,
             by_update: new.by_update,
+            has_new_image: self.has_new_image(service, new),
             is_on_standby: false,
             running_since: Timestamp::ZERO,
             ended_at: Timestamp::ZERO,

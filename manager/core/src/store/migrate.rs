@@ -29,6 +29,7 @@ pub(super) mod since {
     pub(crate) const DISPLACED_VOLUMES: u32 = 5;
     pub(crate) const GUARDED_PAYLOADS: u32 = 5;
     pub(crate) const RETENTION_FLOORS: u32 = 5;
+    pub(crate) const NEW_IMAGES: u32 = 6;
 }
 
 impl Store {

@@ -89,6 +89,7 @@ struct TaskRecord {
     restart: RestartTrack,
     endpoint_mode: EndpointMode,
     by_update: bool,
+    has_new_image: bool,
     is_on_standby: bool,
     running_since: Timestamp,
     ended_at: Timestamp,
@@ -105,7 +106,7 @@ struct TaskRecord {
 sparse_fields! {
     TaskRecord:
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse, spec,
-    spec_version, desired_state, status => Sparse, networks, ports, not_before, restart,
+    spec_version, desired_state, status => Sparse, networks, ports, not_before, restart, has_new_image,
     endpoint_mode, by_update, running_since, ended_at, default_log_driver, service_labels,
     data_left_on, awaits_port, stop_delay_ms, by_move, named_resources, is_on_standby,
     slot_volumes
@@ -130,6 +131,7 @@ impl TaskRecord {
             restart,
             endpoint_mode,
             by_update,
+            has_new_image,
             is_on_standby,
             running_since,
             ended_at,
@@ -161,6 +163,7 @@ impl TaskRecord {
             restart,
             endpoint_mode,
             by_update,
+            has_new_image,
             is_on_standby,
             running_since,
             ended_at,
@@ -193,6 +196,7 @@ impl TaskRecord {
             restart: self.restart,
             endpoint_mode: self.endpoint_mode,
             by_update: self.by_update,
+            has_new_image: self.has_new_image,
             is_on_standby: self.is_on_standby,
             running_since: self.running_since,
             ended_at: self.ended_at,

@@ -180,3 +180,27 @@ fn the_client_is_warned_if_no_node_has_the_platform() {
     make_arm(&mut world, 2);
     assert_eq!(warnings(&mut world, "second"), "");
 }
+
+#[test]
+fn only_an_update_to_another_image_has_its_platform_checked() {
+    let (mut world, web) = started(config(), 1);
+    let is_checked = |world: &mut World| {
+        world.run();
+        world.pass(100);
+        world.run();
+        world.running(web)[0].has_new_image
+    };
+    assert!(!is_checked(&mut world));
+
+    world.update(web, |spec| task(spec).force_update += 1);
+    assert!(!is_checked(&mut world));
+
+    world.update(web, |spec| image(spec, "web:2"));
+    assert!(is_checked(&mut world));
+
+    let version = world.service(web).meta.version;
+    world
+        .request(ControlRequest::RollbackService { id: web, version })
+        .expect("rollback");
+    assert!(!is_checked(&mut world));
+}

@@ -260,6 +260,7 @@ fn task() -> Object {
     }]);
     task.slot_volumes.clone_from(&task.status.found);
     task.awaits_port = true;
+    task.has_new_image = true;
     task.stop_delay_ms = std::num::NonZeroU32::new(1);
     task.by_move = Some(Box::new(Move {
         from: task.id,

@@ -137,6 +137,7 @@ impl Restrict for Task {
         if !Feature::Data.is_in(level) {
             self.slot_volumes = Box::default();
         }
+        self.has_new_image &= Feature::NewImages.is_in(level);
     }
 }
 
