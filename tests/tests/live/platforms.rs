@@ -97,22 +97,25 @@ fn with_plugins_containers_builds_and_tasks_get_the_right_platform() -> anyhow::
 #[test]
 fn an_update_to_a_foreign_or_pruned_image_leaves_the_old_task() -> anyhow::Result<()> {
     let lab = Lab::up("unfit", 1, 1)?;
+    // A registry that lacks the tag cannot have its newest image either.
+    let _registry = Registry::start_shoal(&lab, "m1", LOCAL, &[])?;
+    let name = format!("{LOCAL}/app:1");
     let import = |tag: &str, processor: &str, version: usize| {
         let platform = format!("linux/{processor}");
         let command = lab.docker_command("m1", &["import", "--platform", &platform, "-", tag]);
         run_with_input(command, &image::large(version)?)?.ok()
     };
-    import("app:1", OWN, 1)?;
+    import(&name, OWN, 1)?;
     let create = "service create -d --name app --stop-signal KILL --constraint node.role==manager";
-    lab.ok("m1", &format!("{create} app:1 sleep 1000"))?;
+    lab.ok("m1", &format!("{create} {name} sleep 1000"))?;
     converged(&lab, "m1", "app", "1/1")?;
     let old = lab.ok("m1", "ps -q")?;
 
-    import("app:1", OWN, 2)?;
+    import(&name, OWN, 2)?;
     lab.ok("m1", "image prune -af")?;
-    let update = ["service", "update", "-d", "--image", "app:1", "app"];
+    let update = ["service", "update", "-d", "--image", name.as_str(), "app"];
     let refusal = lab.docker("m1", &update)?.refused()?;
-    ensure!(refusal.contains("the newest image of app:1"), "{refusal}");
+    ensure!(refusal.contains("has been removed or pruned"), "{refusal}");
 
     // The host of the tests may have emulators.
     if !std::path::Path::new("/proc/sys/fs/binfmt_misc/qemu-s390x").exists() {
