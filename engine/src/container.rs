@@ -116,8 +116,8 @@ impl Containers {
         create::images_for(&self.inner, request)
     }
 
-    /// Fails if a new image is for another processor, and the host has no emulator for it. An image is new if the caller
-    /// says so of its name, or if the name has moved away from a running container. An image that runs here passes.
+    /// Fails if a new image is for another processor, and the host has no emulator for it. An image is new if its
+    /// name is new, or has moved away from a running container. An image that runs here passes.
     pub fn check_processor(&self, image: &str, is_new_name: bool) -> Result<(), Failure> {
         processor::check(&self.inner, image, is_new_name)
     }

@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 pub struct JobStatus {
     /// The last runs, oldest first. Empty while a scheduled job waits for its first time.
     pub runs: Vec<Run>,
-    /// Whether the last creation or update has no run of its own, as with a schedule or an import. Its client must not wait.
+    /// Whether the last creation or update has no run of its own, as with a schedule. Its client must not wait.
     pub is_deferred: bool,
     /// Whether the job has done its work in the cluster from which it was imported, and has had no run since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -192,7 +192,7 @@ pub struct Revision {
     /// `None` unless requests have decided about the revision's canaries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
-    /// Whether routed requests began to fail after the update to this revision. It is not good until it has served well.
+    /// Whether routed requests began to fail after the update to this revision. Serving well ends the mark.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_requests: bool,
 }

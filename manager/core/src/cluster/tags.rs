@@ -73,7 +73,7 @@ pub struct Resolution {
     pub image: ImageDescriptor,
     pub source: DigestSource,
     pub warning: Option<String>,
-    /// The reason why a deployment of the tag has to fail; `None` unless a newer image than this one is known to be gone.
+    /// The reason why a deployment of the tag has to fail; `None` unless a newer image is known to be gone.
     pub obstacle: Option<Failure>,
 }
 

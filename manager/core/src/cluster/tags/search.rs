@@ -65,8 +65,8 @@ impl TagSearch {
         self.latest().is_some_and(|latest| latest.is_own)
     }
 
-    /// Returns whether the manager of the stored tag has lost the tag, but still has an image of its own under the name
-    /// with a digest for which `exact` has asked. That name outlasts the tag only if the tag had moved to another image.
+    /// Returns whether the manager of the stored tag has lost the tag, but still has its own image under the digest
+    /// for which `exact` has asked. A digest outlasts its tag only if the tag had moved to another image.
     pub fn has_lost_successor_of(&self, exact: &Self) -> bool {
         self.stored.as_ref().is_some_and(|stored| {
             let former = exact.answers.get(&stored.node).copied().flatten();
