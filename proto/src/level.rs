@@ -41,6 +41,8 @@ pub enum Feature {
     /// A rollback leads to a revision that has worked, and keeps replicas, logins and secrets. The name of a stack's
     /// secret or config means its newest version.
     Rollbacks,
+    /// A task tells its node whether an update tries a new image, which then has to suit the node's processor.
+    NewImages,
 }
 
 impl Feature {
