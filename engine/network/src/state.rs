@@ -308,8 +308,12 @@ impl State {
         }
 
         let servers = chosen_servers(dns.iter().filter_map(|addr| addr.parse().ok()));
+        let in_cluster = |endpoint: &&Endpoint| matches!(endpoint.target, Target::Cluster { .. });
+        let cluster_endpoints = record.endpoints.iter().filter(in_cluster);
+        let addresses = cluster_endpoints.flat_map(|endpoint| endpoint.info.addresses.ips());
         Some(Resolver {
             zones,
+            addresses: addresses.collect(),
             links: record.options.links.clone(),
             // The container itself asks its own servers, so it reaches only those that it may reach.
             forward: forward || !servers.is_empty(),

@@ -4,7 +4,7 @@
 //! and sends only the differences.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,6 +13,9 @@ use imbl::OrdSet;
 use imbl::ordset::DiffItem;
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::ServiceId;
+
+/// The beginning of the name that lists the tasks of a service.
+pub(crate) const TASKS_PREFIX: &str = "tasks.";
 
 /// DNS names of one network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,6 +33,10 @@ pub(crate) enum Fact {
     Owner(IpAddr, String),
     /// The virtual address of a service that has no running task on this network.
     Idle(IpAddr),
+    /// The address of a task that gets no requests. The task may run before the managers know of its start.
+    Unready(ServiceId, IpAddr),
+    /// The address of an unready task whose start the managers know.
+    Started(ServiceId, IpAddr),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,6 +72,8 @@ pub type SharedZone = Arc<ArcSwap<Zone>>;
 struct Addresses {
     working: Vec<IpAddr>,
     idle: Vec<IpAddr>,
+    /// The addresses of the asking container, if it is an unready task of a service with this name.
+    own: Vec<IpAddr>,
 }
 
 impl Zone {
@@ -91,15 +100,15 @@ impl Zone {
     }
 
     /// Returns the addresses of a name, which may end with the name of the network. Returns `None`
-    /// if the zone does not contain the name.
-    fn resolve(&self, name: &str) -> Option<Addresses> {
-        self.addresses(name).or_else(|| {
+    /// if the zone does not contain the name. `asker` has the addresses of the asking container.
+    fn resolve(&self, name: &str, asker: &[IpAddr]) -> Option<Addresses> {
+        self.addresses(name, asker).or_else(|| {
             let suffix = self.network.to_ascii_lowercase();
-            self.addresses(name.strip_suffix(&suffix)?.strip_suffix('.')?)
+            self.addresses(name.strip_suffix(&suffix)?.strip_suffix('.')?, asker)
         })
     }
 
-    fn addresses(&self, name: &str) -> Option<Addresses> {
+    fn addresses(&self, name: &str, asker: &[IpAddr]) -> Option<Addresses> {
         let first = Fact::Name(name.to_owned(), Meaning::Service(ServiceId::default()));
         let meanings = self.facts.range(first..).map_while(|fact| match fact {
             Fact::Name(found, meaning) if found == name => Some(*meaning),
@@ -111,7 +120,10 @@ impl Zone {
         let mut is_service = false;
         for meaning in meanings {
             match meaning {
-                Meaning::Service(_) => is_service = true,
+                Meaning::Service(service) => {
+                    is_service = true;
+                    self.add_own(&mut found, name, service, asker);
+                }
                 Meaning::Address(addr) if self.facts.contains(&Fact::Idle(addr)) => {
                     found.idle.push(addr)
                 }
@@ -122,10 +134,28 @@ impl Zone {
 
         if !is_service || found.working.is_empty() {
             found.working.append(&mut hosts);
-            found.working.sort_unstable();
-            found.working.dedup();
         }
+        found.working.sort_unstable();
+        found.working.dedup();
         (is_service || !found.working.is_empty()).then_some(found)
+    }
+
+    /// Adds the addresses that only an unready task of the service gets. Many programs look for themselves and
+    /// their peers before they listen, and health checks call their service by its name.
+    fn add_own(&self, found: &mut Addresses, name: &str, service: ServiceId, asker: &[IpAddr]) {
+        let is_unready = |addr: &IpAddr| self.facts.contains(&Fact::Unready(service, *addr));
+        let own = Vec::from_iter(asker.iter().copied().filter(is_unready));
+        if own.is_empty() || !name.starts_with(TASKS_PREFIX) {
+            found.own.extend(own);
+            return;
+        }
+
+        let first = Fact::Started(service, Ipv4Addr::UNSPECIFIED.into());
+        let started = self.facts.range(first..).map_while(|fact| match fact {
+            Fact::Started(of, addr) if *of == service => Some(*addr),
+            _ => None,
+        });
+        found.working.extend(started.chain(own));
     }
 
     /// Returns the name for the reverse lookup of an address, with the name of the network as
@@ -190,6 +220,8 @@ pub struct Resolver {
     pub forward: bool,
     /// Name servers of the container (`--dns`). If the list is empty, the host's are asked.
     pub servers: Vec<SocketAddr>,
+    /// The container's addresses on the cluster's networks.
+    pub addresses: Vec<IpAddr>,
 }
 
 /// DNS names that one container can resolve, with the zones that contain them.
@@ -212,22 +244,28 @@ impl View {
     }
 
     /// A virtual address without tasks refuses connections, so it counts only if the name has no other address.
-    /// Services may share an alias, and the tasks of a service get a new network only as they are replaced.
+    /// Services may share an alias, and the tasks of a service get a new network only as they are replaced. An
+    /// unready task gets its own address instead of such a virtual one.
     fn resolve_in_zones(&self, name: &str) -> Option<Vec<IpAddr>> {
         let mut fallback: Option<Vec<IpAddr>> = None;
+        let mut itself = None;
         for zone in &self.zones {
-            let Some(Addresses { working, idle }) = zone.load().resolve(name) else {
+            let found = zone.load().resolve(name, &self.resolver.addresses);
+            let Some(Addresses { working, idle, own }) = found else {
                 continue;
             };
             if !working.is_empty() {
                 return Some(working);
+            }
+            if !own.is_empty() {
+                itself.get_or_insert(own);
             }
             if fallback.as_ref().is_none_or(Vec::is_empty) {
                 fallback = Some(idle);
             }
         }
 
-        fallback
+        itself.or(fallback)
     }
 
     /// Returns the name for the reverse lookup of an address.

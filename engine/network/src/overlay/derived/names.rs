@@ -6,7 +6,7 @@ use std::sync::Arc;
 use shoal_proto::assignment::{EndpointRecord, NetworkRecord, ServiceRecord};
 use shoal_proto::spec::EndpointMode;
 
-use crate::dns::zone::{Fact, Meaning};
+use crate::dns::zone::{Fact, Meaning, TASKS_PREFIX};
 
 /// Returns an IPv4 address, and the IPv6 address that belongs to it.
 pub(super) fn both(
@@ -30,6 +30,13 @@ pub(super) fn of_endpoint(network: &NetworkRecord, endpoint: &EndpointRecord) ->
         if !endpoint.name.is_empty() {
             facts.push(Fact::name(&endpoint.name, meaning));
             facts.push(Fact::Owner(addr, endpoint.name.clone()));
+        }
+
+        if let Some(service) = endpoint.service.filter(|_| !endpoint.serving) {
+            facts.push(Fact::Unready(service, addr));
+            // A task has aliases from the start of its container until it is told to stop.
+            let is_started = !endpoint.aliases.is_empty();
+            facts.extend(is_started.then_some(Fact::Started(service, addr)));
         }
     }
     facts
@@ -66,7 +73,7 @@ pub(super) fn of_service(
         .filter(|name| !name.is_empty())
     {
         add(name, &targets);
-        add(&format!("tasks.{name}"), &listed);
+        add(&format!("{TASKS_PREFIX}{name}"), &listed);
     }
 
     for addr in service

@@ -149,6 +149,54 @@ fn a_task_that_is_listed_early_gets_no_requests() {
     assert_eq!(resolve(&[network], "tasks.s1"), "[10.0.1.5, 10.0.1.6]");
 }
 
+/// Returns a task whose container has started, and that gets no requests yet.
+fn starting(number: u8, of: u8) -> EndpointRecord {
+    EndpointRecord {
+        aliases: vec![format!("host{number}")],
+        ..task(number, of, 2, false)
+    }
+}
+
+/// Resolves a name for the task at 10.0.1.<asker>.
+fn resolve_for(asker: u8, network: &ClusterNetwork, name: &str) -> String {
+    let mut view = view(std::slice::from_ref(network));
+    view.resolver.addresses = vec![IpAddr::from([10, 0, 1, asker])];
+    format!("{:?}", view.resolve(name).expect("a known name"))
+}
+
+#[test]
+fn only_a_starting_task_finds_the_started_tasks_of_its_service() {
+    // The managers have not heard of the start of 4, and 8 has no container.
+    let tasks = [
+        task(4, 1, 1, false),
+        starting(5, 1),
+        task(6, 1, 2, true),
+        starting(7, 2),
+        task(8, 1, 2, false),
+    ];
+    let network = network([service(1), service(2)], tasks);
+    let found = |asker, name| resolve_for(asker, &network, name);
+
+    assert_eq!(found(4, "tasks.s1"), "[10.0.1.4, 10.0.1.5, 10.0.1.6]");
+    assert_eq!(found(5, "tasks.s1.net"), "[10.0.1.5, 10.0.1.6]");
+    assert_eq!(found(6, "tasks.s1"), "[10.0.1.6]");
+    assert_eq!(found(7, "tasks.s1"), "[10.0.1.6]");
+    assert_eq!(found(5, "tasks.s2"), "[]");
+}
+
+#[test]
+fn the_name_of_a_service_leads_a_starting_task_to_itself_unless_another_serves() {
+    let services = || [service(1), service(2)];
+    let down = network(services(), [starting(5, 1), starting(6, 1)]);
+    assert_eq!(resolve_for(5, &down, "s1"), "[10.0.1.5]");
+    assert_eq!(resolve_for(6, &down, "app"), "[10.0.1.6]");
+    assert_eq!(resolve_for(5, &down, "s2"), "[10.0.0.2]");
+    assert_eq!(resolve_for(9, &down, "s1"), "[10.0.0.1]");
+
+    let up = network(services(), [starting(5, 1), task(6, 1, 2, true)]);
+    assert_eq!(resolve_for(5, &up, "s1"), "[10.0.0.1]");
+}
+
 #[test]
 fn tasks_behind_a_blocked_path_get_requests_only_as_the_last_ones() {
     let network = network(
