@@ -26,6 +26,7 @@ use crate::container::config::defaults;
 use crate::container::instance::Container;
 use crate::container::logs::file_watch::FileWatch;
 use crate::container::mounts::fills::Fills;
+use crate::container::network::files::follow_host_resolver;
 use crate::container::network::teardown::Teardowns;
 use crate::container::operations::{restore, stop};
 use crate::container::record::registry::Registry;
@@ -593,6 +594,11 @@ fn start_background_tasks(inner: &Arc<Inner>) -> Result<(), Failure> {
     inner
         .tasks
         .spawn(stopping.run_until_cancelled_owned(expiry));
+    let following = follow_host_resolver(Arc::clone(inner));
+    let stopping = inner.stopping.clone();
+    inner
+        .tasks
+        .spawn(stopping.run_until_cancelled_owned(following));
     Ok(())
 }
 

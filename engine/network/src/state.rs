@@ -300,9 +300,10 @@ impl State {
             .any(|endpoint| self.leads_out(endpoint));
 
         // A container that has used the DNS server keeps it, because programs read `resolv.conf` only once.
+        // For the same reason, a task follows a change of the host's name servers only through the DNS server.
         let dns = &record.options.dns;
-        let needs_relay =
-            forward && (record.name_ports.is_some() || self.relays_names && dns.is_empty());
+        let asks_host = (self.relays_names || record.options.is_task) && dns.is_empty();
+        let needs_relay = forward && (record.name_ports.is_some() || asks_host);
         if zones.is_empty() && !needs_relay {
             return None;
         }

@@ -128,6 +128,9 @@ pub struct SandboxOptions {
     pub bandwidth: Option<Bandwidth>,
     /// Whether the container switches IPv6 off. It then gets no IPv6 addresses on local networks.
     pub without_ipv6: bool,
+    /// Whether the container runs a task of the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_task: bool,
 }
 
 /// Settings for the connection of a container to a local network.

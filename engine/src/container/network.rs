@@ -180,6 +180,7 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
         without_ipv6: ipv6_switches(&record.host_config).any(|value| value == "1"),
         creates_links: creates_links(host),
         bandwidth: bandwidth::limit(host),
+        is_task: record.internal.task.is_some(),
     }
 }
 

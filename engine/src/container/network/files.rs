@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::mount::{MountFlags, UnmountFlags};
 use shoal_engine_sys::fs::create_private_dir;
@@ -28,6 +29,9 @@ pub(crate) const FILES: [(&str, &str); 3] = [
     ("hosts", "/etc/hosts"),
     ("resolv.conf", "/etc/resolv.conf"),
 ];
+
+/// Interval at which tasks on the host's network get the host's resolver configuration.
+const RESOLVER_INTERVAL: Duration = Duration::from_secs(5);
 
 fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(
@@ -209,6 +213,38 @@ pub(crate) fn rewrite_hosts(inner: &Inner, container: &Container) {
             "cannot update the hosts file"
         );
     }
+}
+
+/// Passes changes of the host's resolver configuration on to the tasks on the host's network, which have no DNS server
+/// of the daemon. Runs until it is dropped.
+pub(crate) async fn follow_host_resolver(inner: Arc<Inner>) {
+    loop {
+        tokio::time::sleep(RESOLVER_INTERVAL).await;
+        for container in inner.containers.all() {
+            if let Err(failure) = renew_resolver(&inner, &container) {
+                tracing::debug!(container = %container.id, %failure, "cannot update resolv.conf");
+            }
+        }
+    }
+}
+
+fn renew_resolver(inner: &Inner, container: &Container) -> Result<(), Failure> {
+    let options = {
+        let record = container.record();
+        let is_running_task = record.internal.task.is_some() && record.state.phase.has_process();
+        if !is_running_task || network::mode(&record) != Mode::Host {
+            return Ok(());
+        }
+        network::sandbox_options(inner, &record)
+    };
+
+    let path = container.folder.join("resolv.conf");
+    let text = inner.networks.resolv_conf(&container.id, &options);
+    // The host's file is empty for a moment while a program writes it.
+    if text.is_empty() || edits::is_generated_as(&path, &text) {
+        return Ok(());
+    }
+    edits::update(&path, &text, Edited::Keep)
 }
 
 /// Returns the network files to mount into a container, as pairs of host path and container path. A

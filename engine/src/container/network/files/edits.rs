@@ -56,6 +56,11 @@ pub(super) fn update(path: &Path, generated: &str, edited: Edited) -> Result<(),
     }
 }
 
+/// Returns whether `generated` is the text that a file was last given.
+pub(super) fn is_generated_as(path: &Path, generated: &str) -> bool {
+    read(&copy_of(path)).is_ok_and(|previous| previous == generated)
+}
+
 fn copy_of(path: &Path) -> PathBuf {
     path.with_extension("generated")
 }
