@@ -38,6 +38,8 @@ pub enum Feature {
     ForwardedHost,
     /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.
     Guards,
+    /// Nodes keep copies of the images that need a login.
+    PrivateImages,
 }
 
 impl Feature {

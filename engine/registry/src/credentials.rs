@@ -64,6 +64,18 @@ impl Credentials {
         document.unwrap_or_default()
     }
 
+    /// Returns whether the credentials name no account. Clients send such ones for a registry without a login.
+    pub fn is_empty(&self) -> bool {
+        let fields = [
+            &self.username,
+            &self.password,
+            &self.auth,
+            &self.identitytoken,
+            &self.registrytoken,
+        ];
+        fields.iter().all(|field| field.is_empty())
+    }
+
     /// Parses the header `X-Registry-Config`: credentials by the address of their registry, as a JSON
     /// document in Base64. An empty or invalid header means anonymous access.
     pub fn all_from_header(text: &str) -> BTreeMap<String, Self> {

@@ -59,7 +59,7 @@ fn assignments(store: &Store, managers: impl Iterator<Item = NodeId>) -> ByNode 
     }
 
     let mut unknown = images::in_use(store);
-    unknown.retain(|name, _| store.kept_image(name).is_none());
+    unknown.retain(|name, _| !store.is_own_image(name));
     for node in managers {
         let own = all.entry(node).or_default();
         own.check = unknown.keys().map(ToString::to_string).collect();

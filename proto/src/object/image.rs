@@ -1,4 +1,4 @@
-//! Images that are in no registry: the cluster's tags, and the copies that nodes keep.
+//! Images that nodes cannot always get from a registry: the cluster's tags, and the copies that nodes keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ pub enum CopyState {
     Failed,
 }
 
-/// An image of a service that was built or loaded on a node, and that no registry is known to have.
+/// An image of a service that a node has, and that no registry is known to give to everybody.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OwnImage {
@@ -63,6 +63,10 @@ pub struct OwnImage {
     pub id: String,
     /// Time when the image was built.
     pub created: Timestamp,
+    /// Whether the image is private: it has come from a registry that demands a login, which may expire. Otherwise
+    /// the image was built or loaded on a node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_login: bool,
 }
 
 /// An image of which several nodes keep a copy.
@@ -100,7 +104,7 @@ pub struct ImageAssignments {
 /// A report of a node about one of its images.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageReport {
-    /// The node has built or loaded the image.
+    /// The node has built or loaded the image, or has got it with a login.
     Own(OwnImage),
     /// The source has packed the image, whose manifest has this digest.
     Packed(OwnImage, String),

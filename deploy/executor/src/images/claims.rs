@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use shoal_engine::image::reference::Reference;
 use shoal_proto::spec::{ContainerSpec, RegistryAuth};
+use tokio::sync::Notify;
 
 /// Number of repositories whose last login the daemon remembers.
 const LOGINS: usize = 256;
@@ -26,13 +27,16 @@ pub(crate) struct ImageClaims {
     by_image: Mutex<BTreeMap<String, Weak<()>>>,
     /// The newest comes first. A private registry confirms the image of a past task only with a login.
     logins: Mutex<VecDeque<Login>>,
+    /// Notified when a task brings a login, and when a pull ends.
+    pub(super) news: Notify,
 }
 
 impl ImageClaims {
     pub(crate) fn add(&self, container: &ContainerSpec) -> Claim {
+        // The lock keeps the woken reader waiting until the claim exists.
+        let mut by_image = self.by_image.lock();
         self.remember_login(container);
 
-        let mut by_image = self.by_image.lock();
         if let Some(claim) = by_image.get(&container.image).and_then(Weak::upgrade) {
             return claim;
         }
@@ -77,6 +81,7 @@ impl ImageClaims {
             auth: container.registry_auth.clone(),
         });
         logins.truncate(LOGINS);
+        self.news.notify_one();
     }
 }
 

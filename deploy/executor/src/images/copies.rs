@@ -1,7 +1,8 @@
-//! Reports the images of services that this node has built or loaded, and keeps the copies that the managers
-//! assign to it.
+//! Reports the images of services that this node has built, loaded or got with a login, and keeps the copies that the
+//! managers assign to it.
 
 mod keeper;
+mod private;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use shoal_proto::object::image::{ImageAssignments, ImageReport, KeptImage, OwnIm
 use tokio::sync::{Notify, watch};
 
 use self::keeper::Keeper;
+use self::private::PrivateImages;
 use super::pulls::Pulls;
 use super::sweep::Sweep;
 
@@ -85,6 +87,7 @@ impl Copies {
             () = self.agent.watch_images(&latest) => {}
             () = self.follow(assignments.clone()) => {}
             () = self.report_own(assignments.clone()) => {}
+            () = PrivateImages::new(&self).run() => {}
             () = sweep.run(assignments.clone()) => {}
             () = Keeper::new(&self).run(assignments) => {}
         }
@@ -154,6 +157,7 @@ impl Copies {
             name: name.to_owned(),
             id: found.id.to_string(),
             created: found.created,
+            needs_login: false,
         })
     }
 }

@@ -214,6 +214,8 @@ impl Pulls {
             return pull;
         }
         let pull = start(Arc::clone(self), image.to_owned(), auth.clone());
+        let pulls = Arc::clone(self);
+        let pull = pull.inspect(move |_| pulls.claims.news.notify_one());
         let pull = pull.boxed().shared();
         running.extend(pull.downgrade().map(|weak| (key, weak)));
         pull

@@ -82,7 +82,7 @@ async fn resolve_again(
     match spec.digest_source {
         DigestSource::Fixed => return Ok(None),
         // A manager remembers the digests that it has supplied for its own images.
-        DigestSource::Unknown if store.kept_image(image).is_none() => {
+        DigestSource::Unknown if !store.is_own_image(image) => {
             let search = manager.find_tag(image).await;
             if !search.has_own_image() {
                 return Ok((!search.is_complete).then(|| keeping("a manager does not answer")));

@@ -1,8 +1,10 @@
-//! Keeps copies of the images that services need and that are in no registry.
+//! Keeps copies of the images that services need and that are in no registry or need a login.
 //!
 //! ## Design notes
 //! - Only a node knows that it has built or loaded an image, so each kept image begins with a [`report`].
 //! - Copies are stored by digest, also if the service has none. A copy under a tag would hide later builds.
+//! - A login does not tell whether an image is private, because clients send theirs for public images, too. So the
+//!   node of a task asks the registry without a login, and reports the image if it is refused.
 
 pub mod needs;
 pub mod plan;
@@ -126,7 +128,7 @@ pub fn needed(store: &Store) -> Vec<NeededImage> {
     let mut needed = Vec::new();
     for (name, specs) in in_use(store) {
         let kept = store.kept_image(name);
-        if kept.is_none()
+        if !store.is_own_image(name)
             && specs
                 .iter()
                 .all(|spec| spec.digest_source != DigestSource::ClusterTag)

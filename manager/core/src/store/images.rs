@@ -24,6 +24,12 @@ impl Store {
         found.filter(|kept| kept.image.name == name)
     }
 
+    /// Returns whether a node has reported that it has built or loaded an image of a service.
+    pub fn is_own_image(&self, name: &str) -> bool {
+        let kept = self.kept_image(name);
+        kept.is_some_and(|kept| !kept.image.needs_login)
+    }
+
     pub fn kept_images(&self) -> impl Iterator<Item = &Arc<KeptImage>> {
         self.all()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use shoal_engine::image::reference::Reference;
 use shoal_kit::blocking;
 use shoal_proto::error::Failure;
-use shoal_proto::object::image::{CopyState, ImageReport, KeptImage};
+use shoal_proto::object::image::{CopyState, ImageReport, KeptImage, OwnImage};
 use tokio::time::Instant;
 
 use super::{Assignments, Copies, tag_of};
@@ -93,7 +93,13 @@ impl<'a> Keeper<'a> {
             ..
         } = self.copies;
         let image = &kept.image;
-        if !image.name.contains('@') {
+        if image.needs_login {
+            if kept.digest.is_none()
+                && let Some(digest) = self.digest_of_tag(image)
+            {
+                return Ok(Some(ImageReport::Packed(image.clone(), digest)));
+            }
+        } else if !image.name.contains('@') {
             let is_source = kept.source == *node;
             let is_given =
                 tag_of(&image.name).is_some_and(|tag| engine.images().time_of_tag(&tag).is_some());
@@ -122,6 +128,14 @@ impl<'a> Keeper<'a> {
         pulls.copy(&exact).await?;
         self.pin(&exact).await?;
         Ok(None)
+    }
+
+    /// Returns the digest with which an image was pulled; `None` if its tag has moved on this node.
+    fn digest_of_tag(&self, image: &OwnImage) -> Option<String> {
+        let images = self.copies.engine.images();
+        let digest = images.digest_of_tag(&tag_of(&image.name)?)?;
+        let id = images.id_of(&image.name).ok()?;
+        (id.to_string() == image.id).then(|| digest.to_string())
     }
 
     /// Keeps the digest of an own image valid when a later build takes its tag.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::id::{ImageNameId, NodeId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::image::{CopyState, KeptImage};
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::{Availability, NodeRole, ServiceSpec};
@@ -13,7 +14,7 @@ use shoal_proto::time::Timestamp;
 use super::{holders, in_use, is_ready};
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
-use crate::store::constraint::platform_fits;
+use crate::store::constraint::{all_match, platform_fits};
 
 const COPIES: usize = 3;
 /// Maximum number of ready nodes that try to keep an image. A lost image would otherwise occupy every node.
@@ -38,11 +39,14 @@ pub fn plan(store: &Store, now: Timestamp) -> Vec<Change> {
             return (!stands_in_for_tag(store, kept)).then_some(deletion);
         };
         let mut updated = KeptImage::clone(kept);
-        release(store, &mut updated);
-        for _ in 0..missing(store, &updated) {
+        let is_private = kept.image.needs_login;
+        let suits = |node: NodeId| !is_private || may_run(store, node, specs);
+        release(store, &mut updated, &suits);
+        for _ in 0..missing(store, &updated, &suits) {
             let free = candidates
                 .iter()
-                .filter(|node| !updated.copies.contains_key(&node.id));
+                .filter(|node| !updated.copies.contains_key(&node.id))
+                .filter(|node| suits(node.id) && (!is_private || has_room(node)));
             let Some(node) =
                 free.min_by_key(|node| (rank(node, specs), load.get(&node.id).copied()))
             else {
@@ -87,6 +91,25 @@ fn candidates(store: &Store) -> Vec<&Node> {
     ready.map(AsRef::as_ref).collect()
 }
 
+/// Returns whether a node could get a task of one of the specs. No other node needs a private image: the registry
+/// has it, too.
+fn may_run(store: &Store, node: NodeId, specs: &[&ServiceSpec]) -> bool {
+    let Some(node) = store.node(node) else {
+        return false;
+    };
+    let mut placements = specs.iter().map(|spec| &spec.task.placement);
+    node.supports(Feature::PrivateImages)
+        && node.spec.availability != Availability::Drain
+        && placements
+            .any(|one| platform_fits(&one.platforms, node) && all_match(&one.constraints, node))
+}
+
+/// A node without room keeps its copies. It would otherwise remove a copy, get it again, and so on.
+fn has_room(node: &Node) -> bool {
+    let description = node.description.as_ref();
+    description.is_some_and(|known| !known.has_disk_pressure)
+}
+
 /// Orders nodes, the best first. Managers know all secrets, so a copy on one of them reveals the least.
 fn rank(node: &Node, specs: &[&ServiceSpec]) -> [bool; 3] {
     [
@@ -98,27 +121,31 @@ fn rank(node: &Node, specs: &[&ServiceSpec]) -> [bool; 3] {
     ]
 }
 
-/// Releases needless copies. The copy on a lost node stays until enough others are confirmed.
-fn release(store: &Store, kept: &mut KeptImage) {
+/// Releases needless copies. The copy on a lost node stays until enough others are confirmed, and that on an
+/// unsuitable node until one other is.
+fn release(store: &Store, kept: &mut KeptImage, suits: &impl Fn(NodeId) -> bool) {
     let mut holders = holders(store, kept);
+    holders.retain(|node| suits(*node));
     holders.sort_by_key(|node| *node != kept.source);
     kept.copies
         .retain(|node, state| match holders.get(..COPIES) {
             Some(enough) => enough.contains(node),
-            None if *state == CopyState::Present => store.node(*node).is_some(),
-            None => is_ready(store, *node),
+            None if *state == CopyState::Present => {
+                store.node(*node).is_some() && (holders.is_empty() || suits(*node))
+            }
+            None => is_ready(store, *node) && suits(*node),
         });
 }
 
 /// Returns the number of further nodes that have to load the image.
-fn missing(store: &Store, kept: &KeptImage) -> usize {
+fn missing(store: &Store, kept: &KeptImage, suits: &impl Fn(NodeId) -> bool) -> usize {
     if kept.digest.is_none() {
         return 0;
     }
     let ready = || {
         kept.copies
             .iter()
-            .filter(|(node, _)| is_ready(store, **node))
+            .filter(|(node, _)| is_ready(store, **node) && suits(**node))
     };
     let expected = ready()
         .filter(|(_, state)| **state != CopyState::Failed)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{ImageNameId, NodeId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::image::{CopyState, ImageReport, KeptImage, OwnImage};
 use shoal_proto::spec::NodeRole;
 
@@ -17,7 +18,8 @@ const DIGEST_LIMIT_BYTES: usize = 135;
 pub fn changes(store: &Store, node: NodeId, reports: &[ImageReport]) -> Vec<Change> {
     let valid = reports
         .iter()
-        .filter(|report| is_digest(&report.image().id));
+        .filter(|report| is_digest(&report.image().id))
+        .filter(|report| !report.image().needs_login || store.allows(Feature::PrivateImages));
     let last = BTreeMap::from_iter(valid.map(|report| (report.image().name.as_str(), report)));
     let used = std::cell::LazyCell::new(|| in_use(store));
     let change = |(name, report): (&str, &ImageReport)| match (store.kept_image(name), report) {
@@ -77,6 +79,11 @@ fn update(store: &Store, kept: &KeptImage, node: NodeId, report: &ImageReport) -
 /// Returns whether the image of `node` is kept from now on. Without a digest, each node may have another image
 /// under the name, and the newest one counts.
 fn replaces(store: &Store, kept: &KeptImage, node: NodeId, image: &OwnImage) -> bool {
+    // Registries also demand a login for repositories that do not exist, so only the builder knows better.
+    if image.id == kept.image.id && image.needs_login != kept.image.needs_login {
+        return !image.needs_login;
+    }
+
     let is_newer =
         image.id != kept.image.id && (node == kept.source || image.created > kept.image.created);
     let is_stuck = kept.digest.is_none() && holders(store, kept).is_empty();

@@ -2,13 +2,14 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::ServiceId;
+use shoal_proto::level::OLDEST_LEVEL;
 use shoal_proto::object::image::{ImageReport, OwnImage, Tag};
 use shoal_proto::spec::Availability;
 use shoal_proto::time::Timestamp;
 
 use super::*;
 use crate::store::Restore;
-use crate::testing::{World, image, replicated};
+use crate::testing::{World, image, replicated, with_task};
 
 const APP: &str = "app:1@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
@@ -17,6 +18,7 @@ fn own(name: &str, version: i64) -> OwnImage {
         name: name.to_owned(),
         id: format!("sha256:{version}"),
         created: Timestamp(version),
+        needs_login: false,
     }
 }
 
@@ -166,4 +168,71 @@ fn the_copies_of_a_lost_managers_tag_outlast_their_service() {
     assert_eq!(keepers(&mut world, APP), [1, 2, 3]);
     world.back(1);
     assert!(keepers(&mut world, APP).is_empty());
+}
+
+fn private() -> OwnImage {
+    OwnImage {
+        needs_login: true,
+        ..own(APP, 1)
+    }
+}
+
+/// Creates a service that avoids node 2, and whose image node 1 has pulled with a login.
+fn pulled(mut world: World) -> World {
+    let mut spec = with_task(replicated("app", 0), |task| {
+        task.placement.constraints = vec!["node.hostname!=n2".to_owned()];
+    });
+    image(&mut spec, APP);
+    world.create(spec);
+    report(&mut world, 1, ImageReport::Own(private()));
+    world
+}
+
+#[test]
+fn a_private_image_is_kept_on_nodes_that_fit_the_service_and_have_room() {
+    let mut world = pulled(World::new(6));
+    world.make_manager(2);
+    world.disk_pressure(3, true);
+    world.availability(4, Availability::Drain);
+    world.change_node(5, |node| {
+        node.description.as_mut().unwrap().level = OLDEST_LEVEL;
+    });
+    assert_eq!(keepers(&mut world, APP), [1, 6]);
+    assert!(may_load(&world.store, NodeId::from_bits(6), APP));
+    assert!(!may_load(&world.store, NodeId::from_bits(2), APP));
+    assert_eq!(needed(&world.store), []);
+
+    world.disk_pressure(3, false);
+    world.disk_pressure(6, true);
+    assert_eq!(keepers(&mut world, APP), [1, 3, 6]);
+}
+
+#[test]
+fn a_drained_node_keeps_a_private_image_until_another_has_it() {
+    let mut world = pulled(World::new(3));
+    world.availability(1, Availability::Drain);
+    assert_eq!(keepers(&mut world, APP), [1, 3]);
+
+    report(
+        &mut world,
+        3,
+        ImageReport::Copy(private(), CopyState::Present),
+    );
+    assert_eq!(keepers(&mut world, APP), [3]);
+}
+
+#[test]
+fn the_builder_of_an_image_corrects_a_report_that_it_is_private() {
+    let mut world = pulled(World::new(3));
+    assert!(!world.store.is_own_image(APP));
+
+    report(&mut world, 2, ImageReport::Own(own(APP, 1)));
+    report(&mut world, 1, ImageReport::Own(private()));
+    assert!(world.store.is_own_image(APP));
+}
+
+#[test]
+fn the_previous_level_keeps_no_private_image() {
+    let world = pulled(World::with_level(3, OLDEST_LEVEL));
+    assert_eq!(world.store.kept_image(APP), None);
 }

@@ -405,6 +405,12 @@ fn unescaped(mut line: &str) -> Vec<u8> {
     bytes
 }
 
+fn kept_image() -> Object {
+    let mut kept = KeptImage::default();
+    kept.image.needs_login = true;
+    kept.into()
+}
+
 /// Returns one line for each object.
 fn encoded(level: u32) -> String {
     let objects = [
@@ -417,7 +423,7 @@ fn encoded(level: u32) -> String {
         Config::default().into(),
         Attachment::default().into(),
         Tag::default().into(),
-        KeptImage::default().into(),
+        kept_image(),
         stack(),
         volume(),
         protection(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 use shoal_proto::network::encryption::Coverage;
+use shoal_proto::object::image::KeptImage;
 use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{
     Cluster, Inherited, NodeDescription, Service, Task, TaskStatus, Volume, VolumeKind,
@@ -59,6 +60,7 @@ impl Restrict for Object {
             Self::Service(service) => service.restrict(level),
             Self::Task(task) => task.restrict(level),
             Self::Volume(volume) => volume.restrict(level),
+            Self::KeptImage(kept) => kept.restrict(level),
             // The other kinds have gained no field, and requests for a newer kind are refused below its level.
             _ => {}
         }
@@ -81,6 +83,12 @@ impl Restrict for Cluster {
                 stored.is_password_in_file = false;
             }
         }
+    }
+}
+
+impl Restrict for KeptImage {
+    fn restrict(&mut self, level: u32) {
+        self.image.needs_login &= Feature::PrivateImages.is_in(level);
     }
 }
 
