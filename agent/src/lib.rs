@@ -20,6 +20,7 @@ pub mod alone;
 pub mod assignments;
 mod calls;
 pub mod executor;
+pub mod logins;
 pub mod options;
 pub mod reporter;
 mod session;

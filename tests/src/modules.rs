@@ -30,7 +30,7 @@ const LAYERS: [(&str, &str); 7] = [
     ),
     (
         "agent/src/lib.rs",
-        "options session_info reporter assignments volumes executor alone task worker session agent calls",
+        "logins options session_info reporter assignments volumes executor alone task worker session agent calls",
     ),
     (
         "engine/src/container.rs",

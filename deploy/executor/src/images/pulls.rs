@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
+use shoal_agent::logins::RefusedLogins;
 use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
 use shoal_engine::image::Digest;
@@ -55,6 +56,8 @@ pub(crate) struct Pulls {
     running: Mutex<HashMap<(String, RegistryAuth), WeakShared<Pull>>>,
     /// Registries that did not answer, and when.
     silent: Mutex<HashMap<String, Instant>>,
+    /// By repository and login.
+    refused: RefusedLogins<(String, Credentials)>,
     pub(crate) used: UsedImages,
     pub(crate) claims: ImageClaims,
     pub(super) deadlines: Mutex<super::sweep::Deadlines>,
@@ -68,6 +71,7 @@ impl Pulls {
             agent: OnceLock::new(),
             running: Mutex::default(),
             silent: Mutex::default(),
+            refused: RefusedLogins::new(is_denied),
             used: UsedImages::default(),
             claims: ImageClaims::default(),
             deadlines: Mutex::default(),
@@ -169,10 +173,7 @@ impl Pulls {
     ) -> Result<(), Failure> {
         let tag = Reference::parse(&image).map_err(|error| Failure::invalid(error.to_string()))?;
         let credentials = self.credentials(&image, &auth).await;
-        let ask = self
-            .engine
-            .registry()
-            .digest_of(&image, credentials.clone());
+        let ask = self.digest_of(&image, &credentials);
         let Ok(digest) = timeout(REGISTRY_TIMEOUT, ask).await else {
             let mut silent = self.silent.lock();
             silent.insert(tag.domain().to_owned(), Instant::now());
@@ -189,12 +190,7 @@ impl Pulls {
         if newest.is_some() && newest == id(&image) {
             return Ok(());
         }
-        self.pull(PullRequest {
-            name: image,
-            credentials,
-            ..PullRequest::default()
-        })
-        .await
+        self.pull_from_registry(&image, &credentials).await
     }
 
     /// Returns the running pull of an image, or the one that `start` begins.
@@ -229,11 +225,10 @@ impl Pulls {
             None => Credentials::default(),
         };
         let name = exact.to_string();
-        self.engine
-            .registry()
-            .distribution_at_origin(&name, credentials)
-            .await
-            .map(drop)
+        let registry = self.engine.registry();
+        let request = |login: Credentials| registry.distribution_at_origin(&name, login);
+        self.ask_registry(&name, &credentials, request).await?;
+        Ok(())
     }
 
     /// Returns whether a task waits for an image with this name.
@@ -300,22 +295,19 @@ impl Pulls {
             tracing::info!(image, reason, "no other node has sent the image");
         }
         if from_peers.is_some() || !self.is_ready(&image) {
-            let request = PullRequest {
-                name: image,
-                credentials,
-                ..PullRequest::default()
-            };
-            let pulled = self.pull(request).await.map_err(with_cure);
-            pulled.map_err(|failure| match from_peers {
-                Some(other) => Failure {
-                    message: format!(
-                        "{} (and no other node has sent the image: {})",
-                        failure.message, other.message
-                    ),
-                    ..failure
-                },
-                None => failure,
-            })?;
+            let pulled = self.pull_from_registry(&image, &credentials).await;
+            pulled
+                .map_err(with_cure)
+                .map_err(|failure| match from_peers {
+                    Some(other) => Failure {
+                        message: format!(
+                            "{} (and no other node has sent the image: {})",
+                            failure.message, other.message
+                        ),
+                        ..failure
+                    },
+                    None => failure,
+                })?;
         }
         if let Some(search) = search {
             search.finish();
@@ -336,6 +328,55 @@ impl Pulls {
         Credentials::from_header(renewed.as_deref().unwrap_or(auth.header()))
     }
 
+    /// Sends a request to the registry of an image. Every request with the login of a service takes this way.
+    async fn ask_registry<T, F>(
+        &self,
+        image: &str,
+        credentials: &Credentials,
+        request: impl Fn(Credentials) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        if credentials.is_empty() {
+            return request(Credentials::default()).await;
+        }
+
+        let name = Reference::parse(image).map_err(|error| Failure::invalid(error.to_string()))?;
+        let login = (name.name(), credentials.clone());
+        let send = |has_login: bool| match has_login {
+            true => request(credentials.clone()),
+            false => request(Credentials::default()),
+        };
+        self.refused.ask(&login, send).await
+    }
+
+    async fn digest_of(
+        &self,
+        image: &str,
+        credentials: &Credentials,
+    ) -> Result<Option<Digest>, Failure> {
+        let registry = self.engine.registry();
+        let request = |login: Credentials| registry.digest_of(image, login);
+        self.ask_registry(image, credentials, request).await
+    }
+
+    async fn pull_from_registry(
+        &self,
+        image: &str,
+        credentials: &Credentials,
+    ) -> Result<(), Failure> {
+        let request = |login: Credentials| {
+            self.pull(PullRequest {
+                name: image.to_owned(),
+                credentials: login,
+                ..PullRequest::default()
+            })
+            .boxed()
+        };
+        self.ask_registry(image, credentials, request).await
+    }
+
     /// Loads an image from other nodes. If the image has no digest, the registry says which version is
     /// the right one, because other nodes may have an old one.
     async fn pull_from(
@@ -344,10 +385,9 @@ impl Pulls {
         image: &str,
         credentials: &Credentials,
     ) -> Result<(), Failure> {
-        let registry = self.engine.registry();
         let mut name = image.to_owned();
         if !image.contains('@') {
-            let digest = registry.digest_of(image, credentials.clone());
+            let digest = self.digest_of(image, credentials);
             if let Ok(Ok(Some(digest))) = timeout(REGISTRY_TIMEOUT, digest).await
                 && let Ok(reference) = Reference::parse(image)
             {
