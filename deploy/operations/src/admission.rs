@@ -6,6 +6,7 @@ mod digest;
 mod external;
 mod own_certificates;
 mod plain_writers;
+mod private_images;
 mod rollback;
 mod survey;
 mod volume_options;
@@ -77,6 +78,9 @@ impl Admission {
 
         let is_import = matches!(request, ControlRequest::ImportService { .. });
         let specs = Vec::from_iter(new_specs(&mut request).into_iter().map(|spec| &*spec));
+        if caller.limits().is_some() {
+            Box::pin(private_images::check(&self.engine, manager, &specs)).await?;
+        }
         if !is_import {
             Box::pin(plain_writers::check(manager, &specs)).await?;
         }
