@@ -98,6 +98,8 @@ pub(crate) struct Inner {
     pub(crate) users: Mutex<HashMap<UserKey, ContainerUser>>,
     pub(crate) fills: Fills,
     pub(crate) teardowns: Teardowns,
+    /// The tasks whose stopped containers prunes leave; `None` until the node knows its tasks.
+    pub(crate) protected_tasks: Mutex<Option<BTreeSet<TaskId>>>,
     pub(crate) metrics: Metrics,
     pub(crate) reserve: Reserve,
     pub(crate) shortages: shortage::History,
@@ -275,6 +277,7 @@ impl Engine {
             users: Mutex::default(),
             fills: Fills::default(),
             teardowns: Teardowns::default(),
+            protected_tasks: Mutex::default(),
             metrics: Metrics::default(),
             reserve: Reserve::open(&options),
             shortages: shortage::History::open(&options.exec_root),
@@ -485,6 +488,12 @@ impl Engine {
     /// Event history and live events, as in `docker events`.
     pub fn events(&self) -> &Events {
         &self.inner.events
+    }
+
+    /// Sets the tasks whose stopped containers prunes leave, because the node may start them again. Before the first
+    /// call, prunes leave the containers of tasks that have ended together with the node.
+    pub fn protect_tasks(&self, tasks: BTreeSet<TaskId>) {
+        *self.inner.protected_tasks.lock() = Some(tasks);
     }
 
     /// Returns the containers that run tasks of the cluster.

@@ -1,7 +1,9 @@
 //! Describes the work of a node that has no manager.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::object::Task;
 use shoal_proto::object::alone::Restraint;
 
 use crate::agent::AgentHandle;
@@ -11,6 +13,21 @@ use crate::alone::{AloneReport, LoneTask};
 const BRIEF_GAP: Duration = Duration::from_secs(10);
 
 impl AgentHandle {
+    /// Returns the tasks that the node stores for the time without a manager; `None` until it has assignments.
+    pub fn stored_tasks(&self) -> Option<Vec<Arc<Task>>> {
+        if !self.local.roster.lock().has_assignments() {
+            return None;
+        }
+
+        let mut tasks = Vec::from_iter(self.local.assignments.lock().tasks().cloned());
+        let roster = self.local.roster.lock();
+        tasks.retain(|task| {
+            let standing = roster.tasks.get(&task.id);
+            task.is_alive() && standing.is_none_or(|standing| !standing.has_ended())
+        });
+        Some(tasks)
+    }
+
     /// Returns `None` while the node has a session, or has only just lost it.
     pub fn alone(&self) -> Option<AloneReport> {
         let has_no_session = {

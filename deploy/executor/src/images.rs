@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod exchange;
+pub(crate) mod prunes;
 pub(crate) mod pulls;
 pub(crate) mod sweep;
 pub(crate) mod tags;

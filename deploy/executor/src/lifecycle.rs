@@ -20,6 +20,7 @@ use crate::checkup;
 use crate::executor::{EngineExecutor, Servers};
 use crate::image_port;
 use crate::images::copies::Copies;
+use crate::images::prunes;
 use crate::images::pulls::Pulls;
 use crate::logs;
 use crate::network::Networks;
@@ -185,6 +186,7 @@ pub async fn remove_tasks(engine: &Engine, servers: &Servers) {
         tracing::warn!(%failure, "cannot remove the logs of tasks");
     }
     copies::release(&engine.volumes().store()).await;
+    prunes::release(engine).await;
     let nothing = ClusterNetworkState {
         node_id: NodeId::default(),
         data_path_addr: Ipv4Addr::UNSPECIFIED.into(),

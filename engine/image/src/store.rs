@@ -7,6 +7,7 @@ pub(crate) mod inner;
 mod load;
 mod open;
 pub mod packed;
+mod protected;
 pub(crate) mod remove;
 mod save;
 pub mod sent;

@@ -14,11 +14,12 @@ use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::store::sent;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
+use shoal_proto::object::image::{ImageAssignments, ImageReport, OwnImage};
 use tokio::sync::{Notify, watch};
 
 use self::keeper::Keeper;
 use self::private::PrivateImages;
+use super::prunes;
 use super::pulls::Pulls;
 use super::sweep::Sweep;
 
@@ -86,6 +87,7 @@ impl Copies {
         tokio::select! {
             () = self.agent.watch_images(&latest) => {}
             () = self.follow(assignments.clone()) => {}
+            () = prunes::protect(&self.engine, &self.agent, assignments.clone()) => {}
             () = self.report_own(assignments.clone()) => {}
             () = PrivateImages::new(&self).run() => {}
             () = sweep.run(assignments.clone()) => {}
@@ -93,18 +95,11 @@ impl Copies {
         }
     }
 
-    /// Protects the kept images from prunes, and notes the images to check.
+    /// Notes the images to check.
     async fn follow(&self, mut assignments: Assignments) {
         let mut checked = BTreeSet::new();
         while assignments.changed().await.is_ok() {
             let assigned = assignments.borrow_and_update().clone().unwrap_or_default();
-            let names = assigned.keep.iter().map(|kept| kept.image.name.clone());
-            let exact = assigned.keep.iter().filter_map(KeptImage::exact_name);
-            self.engine.images().protect(
-                BTreeSet::from_iter(names.chain(exact))
-                    .into_iter()
-                    .collect(),
-            );
             for name in assigned.check.difference(&checked) {
                 self.pulls.used.note(name);
             }
@@ -159,12 +154,5 @@ impl Copies {
             created: found.created,
             needs_login: false,
         })
-    }
-}
-
-/// A node that has left its cluster keeps nothing for it.
-impl Drop for Copies {
-    fn drop(&mut self) {
-        self.engine.images().protect(Vec::new());
     }
 }

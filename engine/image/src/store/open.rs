@@ -75,6 +75,7 @@ pub(crate) fn open(
     content.keep_only(catalog.settle(true));
     let signatures = SignatureFiles::open(&options.root)
         .map_err(|error| failed("cannot open the signatures of images", &error))?;
+    let protected = super::protected::read(layers.root());
 
     let inner = Arc::new(Inner {
         options,
@@ -87,7 +88,7 @@ pub(crate) fn open(
         keep_packed: AtomicBool::new(true),
         syncing: AtomicBool::new(false),
         kept: Mutex::new(kept),
-        protected: ArcSwap::default(),
+        protected: ArcSwap::from_pointee(protected),
         users: RwLock::default(),
         observer: RwLock::default(),
         spared,

@@ -40,3 +40,24 @@ async fn only_images_that_no_user_has_asked_for_are_removed() {
     assert_eq!(node.images.count(), 4);
     assert!(node.images.resolve(&name("task")).is_err());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stored_images_stay_from_a_start_until_the_cluster_names_others() {
+    let server = Server::start().await;
+    let node = Node::new();
+    server.image("task", "1", "amd64", &[layer("task", b"text")]);
+    let name = server.name("task:1");
+    let request = PullRequest {
+        name: name.clone(),
+        is_for_task: true,
+        ..PullRequest::default()
+    };
+    messages(node.registry.pull(request).await).await.unwrap();
+    node.images.protect_after_start(vec![name]).await.unwrap();
+    assert_eq!(node.images.unused_task_images().len(), 1);
+
+    let node = node.restart().await;
+    assert!(node.images.unused_task_images().is_empty());
+    node.images.protect(Vec::new());
+    assert_eq!(node.images.unused_task_images().len(), 1);
+}

@@ -275,12 +275,20 @@ pub(crate) async fn remove_folder_soon(_inner: &Arc<Inner>, folder: PathBuf) {
     let _panicked = tokio::task::spawn_blocking(move || remove_folder(&folder)).await;
 }
 
-/// Returns whether a task has yet to start the container, or to deliver its last bytes.
-fn is_needed_by_task(container: &Container) -> bool {
+/// Returns whether a task has yet to start the container, may start it again, or has to deliver its last bytes.
+fn is_needed_by_task(inner: &Inner, container: &Container) -> bool {
     let is_delivering = *container.delivery.borrow() != Delivery::Over;
     let record = container.record();
+    let Some(task) = record.internal.task else {
+        return false;
+    };
+
     let is_prepared = record.state.phase == Phase::Created && record.state.error.is_empty();
-    record.internal.task.is_some() && (is_prepared || is_delivering)
+    let may_restart = match &*inner.protected_tasks.lock() {
+        Some(tasks) => tasks.contains(&task),
+        None => record.state.interrupted,
+    };
+    is_prepared || may_restart || is_delivering
 }
 
 /// Removes all stopped containers that match the filters (`until`, `label`, `label!`).
@@ -298,7 +306,7 @@ pub(crate) async fn prune(
                 && until.is_none_or(|until| record.created < until)
                 && filters.prunes_labels(&record.config.labels)
         };
-        if !chosen || is_needed_by_task(&container) {
+        if !chosen || is_needed_by_task(inner, &container) {
             continue;
         }
         let size = inspect::writable_size(inner, &container).await;
