@@ -3,6 +3,7 @@
 //! The name of an image decides how its containers behave, see [`Fate`]. Containers outlive the daemon of
 //! their host, and exit when the host loses its power.
 
+pub(crate) mod images;
 pub(crate) mod mounts;
 pub(crate) mod volume_disk;
 
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use crate::checks::revived;
 use crate::clock;
 use crate::volumes::{self, Ledger, Volumes};
+use images::PrivateImages;
 use mounts::{Moment, Mounts};
 use volume_disk::SimulatedVolumes;
 
@@ -292,6 +294,8 @@ pub(crate) struct Engine {
     pub(crate) containers: Containers,
     /// `None` outside of an agent.
     pub(crate) volumes: Option<Arc<SimulatedVolumes>>,
+    /// `None` outside of an agent.
+    pub(crate) images: Option<Arc<PrivateImages>>,
     random: Arc<Mutex<StdRng>>,
     /// Address for overlay traffic; `None` before the node has chosen one.
     address: Arc<Mutex<Option<IpAddr>>>,
@@ -303,6 +307,7 @@ impl Engine {
             hostname: hostname.to_owned(),
             containers,
             volumes: None,
+            images: None,
             random: Arc::new(Mutex::new(random)),
             address: Arc::default(),
         }
@@ -413,6 +418,9 @@ impl Controller for Simulated {
 
     async fn fetch(&mut self) -> Result<(), Failure> {
         self.engine.take_up_to(self.pace()).await;
+        if let Some(images) = &self.engine.images {
+            images.fetch(&self.task.spec.container).await?;
+        }
         match self.fate {
             Fate::Missing => Err(Failure::not_found(format!(
                 "No such image: {}",
@@ -614,6 +622,7 @@ impl Executor for Engine {
             ],
             data_path_addr: *self.address.lock(),
             host_network: Some(self.host_network()),
+            exchanges_images: true,
             ..NodeDescription::default()
         })
     }
@@ -640,6 +649,10 @@ impl Executor for Engine {
             seen: Box::default(),
             task,
         }
+    }
+
+    fn offer_image(&self, image: &str) -> bool {
+        self.images.as_ref().is_some_and(|images| images.has(image))
     }
 
     async fn known_tasks(&self) -> Result<Vec<TaskId>, Failure> {

@@ -27,6 +27,7 @@ use tokio::time::sleep;
 use self::repository::Repository;
 use crate::checks::Messages;
 use crate::clock;
+use crate::containers::images::Registry;
 use crate::host::Host;
 use crate::world::World;
 
@@ -45,6 +46,7 @@ pub(crate) struct Surroundings {
     /// The authority fails at most once, because its limits would make the next attempts wait for an hour.
     has_authority_failed: bool,
     pub(crate) messages: Messages,
+    pub(crate) registry: Registry,
     /// `None` until the visitors come.
     pub(crate) busy_since: Option<Duration>,
     /// Time that all clocks have skipped.
@@ -60,6 +62,7 @@ impl Surroundings {
             lacks_images: false,
             has_authority_failed: false,
             messages: Messages::default(),
+            registry: Registry::default(),
             busy_since: None,
             skipped: Duration::ZERO,
         }

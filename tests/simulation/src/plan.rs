@@ -7,6 +7,7 @@ mod disaster;
 mod duties;
 mod gap;
 mod inject;
+mod logins;
 mod mishaps;
 mod moves;
 mod observe;

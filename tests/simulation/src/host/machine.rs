@@ -16,6 +16,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::object::Task;
 
 use crate::containers::Engine;
+use crate::containers::images::PrivateImages;
 use crate::containers::volume_disk::{SimulatedVolumes, Sources};
 use crate::disk::Disk;
 use crate::network::Interface;
@@ -78,9 +79,15 @@ impl Machine for SimulatedMachine {
         };
         let mut engine = self.engine.clone();
         engine.volumes = Some(Arc::new(volumes));
+        let node = start.identity.node_id();
+        let images = Arc::new(PrivateImages::new(node, self.world.clone()));
+        engine.images = Some(Arc::clone(&images));
         let engine = Arc::new(engine);
         engine.set_address(start.data_path_addr);
         let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));
+        let keeping = images.start(handle.clone(), containers.clone());
+        let stop = start.stop.clone();
+        start.tracker.spawn(stop.run_until_cancelled_owned(keeping));
         start.tracker.spawn(agent.run(start.stop));
         self.sources
             .lock()

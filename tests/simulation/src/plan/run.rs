@@ -88,6 +88,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
     run.check_files()?;
     run.settle_data().await?;
     run.survive_gap().await?;
+    run.outlive_login().await?;
     let duties = match run.has_duties() {
         true => run.check_duties().await?,
         false => "no duties".to_owned(),
