@@ -478,6 +478,47 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_private_image_outlasts_its_login_and_its_first_node() -> anyhow::Result<()> {
+    let insecure = ["--daemon-argument=--insecure-registry=10.201.0.0/16"];
+    let lab = Lab::up_with("private", 1, 1, &insecure)?;
+    let address = format!("{}:5000", lab.address("m1")?);
+    let users = format!("{}/users", lab.dir());
+    std::fs::write(&users, USERS)?;
+    let flags = ["--insecure", "--users", &users];
+    let registry = Registry::start_shoal(&lab, "m1", &address, &flags)?;
+    login(&lab, &address, "right")?.ok()?;
+    let page = format!("{address}/{NAME}");
+    import(&lab, "m1", &page)?;
+    ok(&lab, &format!("push {page}"))?;
+    ok(&lab, &format!("rmi {page}"))?;
+
+    ok(&lab, "node update --availability drain m1")?;
+    let create = "service create -d --with-registry-auth --init --name web";
+    ok(&lab, &format!("{create} {page} sleep 1000"))?;
+    converged(&lab, "m1", "web", "1/1")?;
+    ensure!(lab.ok("m1", "images -aq")?.is_empty(), "m1 is drained");
+    ok(&lab, "node update --availability active m1")?;
+    until(60, "m1 keeps a copy", || {
+        ensure!(!lab.ok("m1", "images -aq")?.is_empty(), "it has no image");
+        Ok(())
+    })?;
+
+    std::fs::write(&users, USERS.replace("tester", "other"))?;
+    until(30, "the login is refused", || {
+        login(&lab, &address, "right")?.refused().map(drop)
+    })?;
+    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
+    lab.ok("m1", "image prune -af")?;
+    until(90, "m1 runs the service", || {
+        let running = lab.ok("m1", "ps -q --filter name=^web[.]")?;
+        ensure!(!running.is_empty(), "it has no task");
+        Ok(())
+    })?;
+    drop(registry);
+    lab.down()
+}
+
+#[test]
 fn a_single_node_keeps_the_digest_while_the_registry_is_away() -> anyhow::Result<()> {
     let lab = Lab::up_with(
         "kept",

@@ -134,13 +134,28 @@ fn replicas_find_each_other_before_they_are_healthy() -> anyhow::Result<()> {
         lab.ok("m1", &format!("exec {first} nslookup -type=a {second}."))
             .map(drop)
     })?;
-    ensure!(lab.backends("m1", "search").unwrap_or(0) == 0);
+    until(20, "a starting task finds both tasks", || {
+        ensure!(lab.backends("m1", "search")? == 2);
+        Ok(())
+    })?;
+
+    // Only a task that reaches itself under its service's name becomes healthy.
+    let flags = "--init --network net --health-cmd=ping${IFS}-c1${IFS}client --health-interval 1s";
+    lab.service("m1", "client", flags, &["sleep", "1d"])?;
+    converged(&lab, "m1", "client", "1/1")?;
+    let client = lab.ok("m1", "ps -q --filter name=^client[.]")?;
+    let listed = || {
+        let question = format!("exec {client} nslookup -type=a tasks.search.");
+        let answer = lab.ok("m1", &question).unwrap_or_default();
+        answer.matches("Name:").count()
+    };
+    ensure!(listed() == 0, "another service finds starting tasks");
 
     let containers = lab.ok("m1", "ps -q")?;
     lab.own_cli("m1", "service update -d --dns-tasks all search")?
         .ok()?;
     until(20, "tasks.search names both tasks", || {
-        ensure!(lab.backends("m1", "search")? == 2);
+        ensure!(listed() == 2);
         Ok(())
     })?;
     ensure!(
