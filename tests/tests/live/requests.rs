@@ -140,7 +140,8 @@ fn replicas_find_each_other_before_they_are_healthy() -> anyhow::Result<()> {
     })?;
 
     // Only a task that reaches itself under its service's name becomes healthy.
-    let flags = "--init --network net --health-cmd=ping${IFS}-c1${IFS}client --health-interval 1s";
+    let flags = "--init --network net --health-cmd=ping${IFS}-c1${IFS}client --health-interval 1s \
+                 --health-retries 1000";
     lab.service("m1", "client", flags, &["sleep", "1d"])?;
     converged(&lab, "m1", "client", "1/1")?;
     let client = lab.ok("m1", "ps -q --filter name=^client[.]")?;
