@@ -26,6 +26,7 @@ use crate::container::config::defaults;
 use crate::container::instance::Container;
 use crate::container::logs::file_watch::FileWatch;
 use crate::container::mounts::fills::Fills;
+use crate::container::network::files::follow_host_resolver;
 use crate::container::network::teardown::Teardowns;
 use crate::container::operations::{restore, stop};
 use crate::container::record::registry::Registry;
@@ -97,6 +98,8 @@ pub(crate) struct Inner {
     pub(crate) users: Mutex<HashMap<UserKey, ContainerUser>>,
     pub(crate) fills: Fills,
     pub(crate) teardowns: Teardowns,
+    /// The tasks whose stopped containers prunes leave; `None` until the node knows its tasks.
+    pub(crate) protected_tasks: Mutex<Option<BTreeSet<TaskId>>>,
     pub(crate) metrics: Metrics,
     pub(crate) reserve: Reserve,
     pub(crate) shortages: shortage::History,
@@ -274,6 +277,7 @@ impl Engine {
             users: Mutex::default(),
             fills: Fills::default(),
             teardowns: Teardowns::default(),
+            protected_tasks: Mutex::default(),
             metrics: Metrics::default(),
             reserve: Reserve::open(&options),
             shortages: shortage::History::open(&options.exec_root),
@@ -486,6 +490,12 @@ impl Engine {
         &self.inner.events
     }
 
+    /// Sets the tasks whose stopped containers prunes leave, because the node may start them again. Before the first
+    /// call, prunes leave the containers of tasks that have ended together with the node.
+    pub fn protect_tasks(&self, tasks: BTreeSet<TaskId>) {
+        *self.inner.protected_tasks.lock() = Some(tasks);
+    }
+
     /// Returns the containers that run tasks of the cluster.
     pub fn list_task_containers(&self) -> Vec<TaskContainer> {
         crate::container::task_containers(&self.inner)
@@ -593,6 +603,11 @@ fn start_background_tasks(inner: &Arc<Inner>) -> Result<(), Failure> {
     inner
         .tasks
         .spawn(stopping.run_until_cancelled_owned(expiry));
+    let following = follow_host_resolver(Arc::clone(inner));
+    let stopping = inner.stopping.clone();
+    inner
+        .tasks
+        .spawn(stopping.run_until_cancelled_owned(following));
     Ok(())
 }
 

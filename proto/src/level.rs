@@ -43,6 +43,8 @@ pub enum Feature {
     Rollbacks,
     /// A task tells its node whether an update tries a new image, which then has to suit the node's processor.
     NewImages,
+    /// Nodes keep copies of the images that need a login.
+    PrivateImages,
 }
 
 impl Feature {

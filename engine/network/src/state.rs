@@ -300,16 +300,21 @@ impl State {
             .any(|endpoint| self.leads_out(endpoint));
 
         // A container that has used the DNS server keeps it, because programs read `resolv.conf` only once.
+        // For the same reason, a task follows a change of the host's name servers only through the DNS server.
         let dns = &record.options.dns;
-        let needs_relay =
-            forward && (record.name_ports.is_some() || self.relays_names && dns.is_empty());
+        let asks_host = (self.relays_names || record.options.is_task) && dns.is_empty();
+        let needs_relay = forward && (record.name_ports.is_some() || asks_host);
         if zones.is_empty() && !needs_relay {
             return None;
         }
 
         let servers = chosen_servers(dns.iter().filter_map(|addr| addr.parse().ok()));
+        let in_cluster = |endpoint: &&Endpoint| matches!(endpoint.target, Target::Cluster { .. });
+        let cluster_endpoints = record.endpoints.iter().filter(in_cluster);
+        let addresses = cluster_endpoints.flat_map(|endpoint| endpoint.info.addresses.ips());
         Some(Resolver {
             zones,
+            addresses: addresses.collect(),
             links: record.options.links.clone(),
             // The container itself asks its own servers, so it reaches only those that it may reach.
             forward: forward || !servers.is_empty(),
