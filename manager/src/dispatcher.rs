@@ -29,6 +29,7 @@ pub(crate) mod questions;
 pub(crate) mod reporter;
 pub(crate) mod service;
 pub(crate) mod session;
+pub(crate) mod stall;
 pub(crate) mod standing;
 pub(crate) mod streams;
 pub(crate) mod sweep;
@@ -142,6 +143,7 @@ pub(crate) struct Dispatcher {
     /// Wakes the sweep.
     session_changed: Notify,
     overload: Overload,
+    overdue: stall::Overdue,
     stretch: absence::StretchInUse,
     pub(crate) hub: OnceLock<mpsc::Sender<Command>>,
     pub(crate) reports: OnceLock<Queues>,
@@ -187,7 +189,7 @@ impl Dispatcher {
         }
     }
 
-    /// Closes all sessions, because the manager is stopping or has lost its leader.
+    /// Closes all sessions, because the manager is stopping or cannot commit.
     pub(crate) fn close_all(&self, status: &Status) {
         for session in self.sessions().live.values() {
             session.close(status.clone());

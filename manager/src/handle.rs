@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use self::log_relay::NodeLogs;
 use self::store_watch::Watch;
 use crate::control::no_leader;
+use crate::dispatcher::stall::{STALLED, is_stalled};
 use crate::inner::{Health, ManagerHandle};
 use crate::membership::MemberStatus;
 use crate::raft::peers::Lane;
@@ -190,6 +191,9 @@ impl ManagerHandle {
         let reason = match (&view.failure, view.leader) {
             (Some(failure), _) => failure,
             (None, None) => "no leader is elected",
+            (None, Some(_)) if self.inner.has_leader() && is_stalled(&self.inner) => {
+                return Some(STALLED.to_owned());
+            }
             (None, Some(_)) if view.leads => "too few managers answer this one",
             (None, Some(_)) => return None,
         };

@@ -8,6 +8,7 @@ use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::error::ErrorKind;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::dispatcher::stall;
 use crate::inner::Inner;
 
 /// Size of each queue, in submissions. When one is full, agents wait longer for their confirmations.
@@ -77,7 +78,13 @@ pub(crate) async fn run(inner: Arc<Inner>, mut items: mpsc::Receiver<Item>) {
             done.push(item.done);
         }
 
-        if !write(&inner, reports, &mut backoff).await {
+        let applied = inner.raft.cell().subscribe();
+        let is_stored = tokio::select! {
+            biased;
+            is_stored = write(&inner, reports, &mut backoff) => is_stored,
+            never = inner.dispatcher.overdue.watch(applied, stall::limit(&inner)) => match never {},
+        };
+        if !is_stored {
             continue;
         }
 

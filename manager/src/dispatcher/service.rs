@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::ca::service::removed;
 use crate::dispatcher::framing::{Inbound, Messages};
 use crate::dispatcher::session::{self, Session};
-use crate::dispatcher::{OUTBOUND, SessionHandle, standing, twins, volumes};
+use crate::dispatcher::{OUTBOUND, SessionHandle, stall, standing, twins, volumes};
 use crate::images::copies::AssignmentStream;
 use crate::inner::{Inner, unavailable};
 
@@ -120,6 +120,10 @@ impl DispatcherService {
         }
 
         self.check_node(node).await?;
+        if stall::is_stalled(&self.0) {
+            return Err(Status::unavailable(stall::STALLED));
+        }
+
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(HELLO, inbound.message())
             .await

@@ -3,6 +3,9 @@
 //! ## Design notes
 //! The session reads heartbeats while its reports wait for the store. A silent session stays open until its node is
 //! down, because a new one costs a handshake and a complete assignment set.
+//!
+//! An agent gets its assignments only when its node is stored as ready. So a manager that cannot commit never keeps a
+//! new agent from working alone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +118,6 @@ impl Session {
 
     pub(crate) async fn run(mut self, inbound: Inbound) {
         self.answer_heartbeat();
-        self.attach().await;
         let mut pending = Pending::new();
         pending.push(self.store_node());
         let end = self.serve(inbound, &mut pending).await;
@@ -139,7 +141,7 @@ impl Session {
                 biased;
                 status = close_reason(&mut closing) => return End::Closed(status),
                 Some(stored) = pending.next() => match stored {
-                    Some(Stored::Node { level }) => self.confirm(level),
+                    Some(Stored::Node { level }) => self.confirm(level).await,
                     Some(Stored::NoNode) => {
                         return End::Closed(Status::unavailable("cannot store that the node is ready"));
                     }
@@ -293,8 +295,11 @@ impl Session {
         self.expires.is_some_and(|expires| now > expires)
     }
 
-    /// Records that the leader has stored the node as ready.
-    fn confirm(&mut self, level: u32) {
+    /// Records that the leader has stored the node as ready. The first time, the assignments begin.
+    async fn confirm(&mut self, level: u32) {
+        if self.handle.confirmed_level.is_none() {
+            self.attach().await;
+        }
         self.admission = None;
         self.handle.confirmed_level = Some(level);
         self.publish();

@@ -5,7 +5,8 @@
 //! A manager without contact to a leader does not know the current state of the cluster. It holds
 //! no sessions, and it must not conclude from its own isolation that nodes are down. After the
 //! contact is restored and the manager is up to date, its former nodes get time to connect again.
-//! They may still be trying other managers, or they may be booting like this manager.
+//! They may still be trying other managers, or they may be booting like this manager. The same holds for a
+//! manager that cannot commit ([`super::stall`]).
 //!
 //! A demoted manager holds no sessions either. Nobody tells it when the group has removed it: it would notice
 //! only the silence of the leader, which by then takes the nodes of its sessions for down.
@@ -41,7 +42,7 @@ pub(crate) struct Standing {
     /// Start of the current contact with a leader; `None` without contact or while the manager is
     /// not up to date.
     since: Option<Instant>,
-    /// Time when the contact was last lost; `None` before the first contact of this process.
+    /// Time when the contact was last lost; `None` before the first contact of this process, and after a stall.
     lost: Option<Instant>,
     /// Time after `since` in which the nodes with earlier sessions can connect again.
     grace: Duration,
@@ -60,6 +61,13 @@ impl Standing {
     pub(crate) fn lose(&mut self, last: Option<Instant>) -> bool {
         self.lost = last.or(self.lost);
         self.since.take().is_some()
+    }
+
+    /// Records that this manager cannot commit. Afterwards, its nodes get the longest time to connect again. Returns
+    /// whether it has represented the cluster until now.
+    pub(crate) fn stall(&mut self) -> bool {
+        self.lost = None;
+        self.lose(None)
     }
 
     /// Records that the contact is restored and the manager is up to date.
@@ -90,6 +98,18 @@ mod tests {
         assert!(standing.lose(Some(now)));
         assert!(standing.judging().is_none());
         assert!(!standing.lose(Some(now)), "it was lost before");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_is_judged_during_a_stall_or_soon_after_it() {
+        let now = Instant::now();
+        let mut standing = Standing::default();
+        standing.lose(Some(now));
+        standing.regain(now, PERIOD);
+        assert!(standing.stall());
+        assert!(standing.judging().is_none());
+        standing.regain(now, PERIOD);
+        assert_eq!(standing.judging(), Some((now, RETURN)));
     }
 
     #[tokio::test(start_paused = true)]

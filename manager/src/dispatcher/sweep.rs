@@ -18,6 +18,7 @@ use crate::dispatcher::absence::{Deadlines, Limits, Reported, Verdict};
 use crate::dispatcher::doubt::Doubt;
 use crate::dispatcher::reporter::submit;
 use crate::dispatcher::session::ready_report;
+use crate::dispatcher::stall::{STALLED, is_stalled};
 use crate::dispatcher::standing::{MISSED, RETURN, is_leaving, leaving};
 use crate::dispatcher::{Absence, Sessions};
 use crate::inner::Inner;
@@ -116,7 +117,7 @@ fn deadlines(
 }
 
 /// Records whether this manager has contact with a leader. Closes the manager's sessions if the
-/// contact was lost for too long, or if the manager was demoted.
+/// contact was lost for too long, if the manager was demoted, or if it cannot commit.
 async fn keep_standing(inner: &Inner, period: Duration) {
     let dispatcher = &inner.dispatcher;
     let contact = inner.raft.contact();
@@ -139,6 +140,12 @@ async fn keep_standing(inner: &Inner, period: Duration) {
     if is_leaving(inner) {
         dispatcher.standing().lose(contact);
         return dispatcher.close_all(&leaving());
+    }
+    if is_stalled(inner) {
+        if dispatcher.standing().stall() {
+            tracing::warn!("{STALLED}");
+        }
+        return dispatcher.close_all(&Status::unavailable(STALLED));
     }
     if dispatcher.standing().judging().is_none() && inner.is_current().await.is_ok() {
         dispatcher.standing().regain(Instant::now(), period);

@@ -127,7 +127,11 @@ impl Delays {
 
 /// Measures the time for syncing the log to disk.
 #[derive(Debug, Default)]
-pub(crate) struct DiskDelays(Mutex<Delays>);
+pub(crate) struct DiskDelays {
+    ended: Mutex<Delays>,
+    /// Start of the write in progress; `None` while the log is idle.
+    pub(crate) writing_since: Mutex<Option<Instant>>,
+}
 
 impl DiskDelays {
     /// Runs a write and records its duration.
@@ -135,12 +139,12 @@ impl DiskDelays {
         let start = Instant::now();
         let result = write();
         let end = Instant::now() + blocking::spent();
-        self.0.lock().add(end, end.duration_since(start));
+        self.ended.lock().add(end, end.duration_since(start));
         result
     }
 
     fn longest(&self, now: Instant) -> Duration {
-        self.0.lock().longest(now)
+        self.ended.lock().longest(now)
     }
 }
 
@@ -420,6 +424,12 @@ impl Pace {
         });
     }
 
+    /// Returns how long the write to the log that is in progress has taken so far; zero if there is none.
+    pub(crate) fn present_write(&self) -> Duration {
+        let since = *self.state.lock().disk.writing_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Returns the longest recent time of a sync, as answers tell it.
     pub(crate) fn disk_ms(&self) -> u32 {
         let now = Instant::now();
@@ -592,7 +602,7 @@ mod tests {
         assert_eq!(pace.disk_ms(), 1, "0 is reserved");
         let disk = Arc::new(DiskDelays::default());
         let delay = Duration::from_secs(60);
-        disk.0.lock().add(Instant::now(), delay);
+        disk.ended.lock().add(Instant::now(), delay);
         pace.watch_disk(disk);
         assert_eq!(pace.disk_ms(), 60_000);
         assert_eq!(factors(&pace), (100, 3000), "the limit");

@@ -27,6 +27,7 @@ use shoal_manager_core::store::change::{Change, Object};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::database::Disk;
 use super::log_files::{Edits, LogFiles, OnDamage};
@@ -417,6 +418,7 @@ impl Writer {
         }
 
         if self.result.is_ok() {
+            *self.shared.files.delays.writing_since.lock() = Some(Instant::now());
             let written = write_group(&self.shared, &group);
             self.result = written.map_err(|error| {
                 tracing::error!(%error, "cannot write the raft log");
@@ -428,6 +430,7 @@ impl Writer {
     }
 
     fn finish(&self, group: Vec<Command>) {
+        *self.shared.files.delays.writing_since.lock() = None;
         for command in group {
             command.finish(&self.result);
         }
