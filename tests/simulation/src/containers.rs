@@ -268,6 +268,14 @@ impl Containers {
         self.0.ended.send_replace(());
     }
 
+    /// Lets the container of a task fail.
+    pub(crate) fn crash(&self, task: TaskId) {
+        if let Some(container) = self.all().get_mut(&task) {
+            container.end(1);
+        }
+        self.0.ended.send_replace(());
+    }
+
     /// Lets one of the running containers fail. Returns whether there is any.
     pub(crate) fn crash_one(&self, random: &mut StdRng) -> bool {
         let mut containers = self.all();

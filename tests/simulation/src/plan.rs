@@ -6,6 +6,7 @@ mod cures;
 mod disaster;
 mod duties;
 mod gap;
+mod hang;
 mod inject;
 mod mishaps;
 mod moves;

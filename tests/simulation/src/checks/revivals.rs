@@ -4,7 +4,7 @@
 //! stopped. An agent might report an end without that call, so the ends in the store count, too.
 
 use shoal_manager_core::store::Store;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, TaskState};
 
 use super::Violation;
 use crate::host::Host;
@@ -16,9 +16,11 @@ pub(crate) fn revived(task: &Task, host: &str) -> Violation {
 }
 
 pub(crate) fn check_revivals(hosts: &[Host], store: &Store) -> Result<(), Violation> {
-    // Managers also end the tasks of absent nodes, but know no exit code then.
-    let is_reported =
-        |task: &Task| task.status.state.is_terminal() && task.status.exit_code().is_some();
+    // Managers also end the tasks of absent nodes. They know an exit code then only if the node has announced one.
+    let is_reported = |task: &Task| {
+        let state = task.status.state;
+        state.is_terminal() && state != TaskState::Orphaned && task.status.exit_code().is_some()
+    };
     for host in hosts {
         let containers = host.containers();
         let runs = containers.runs();

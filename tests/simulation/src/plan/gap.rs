@@ -17,7 +17,7 @@ const LONGEST: Duration = Duration::from_secs(8);
 const AFTERMATH: Duration = Duration::from_secs(20);
 
 /// The wanted tasks, and since when each node has its state.
-type Census = (BTreeSet<TaskId>, Vec<(NodeId, Timestamp)>);
+pub(super) type Census = (BTreeSet<TaskId>, Vec<(NodeId, Timestamp)>);
 
 /// Returns the tasks that have moved because all replicas shared a node. That may happen up to a minute after healing.
 pub(super) fn separated(store: &Store) -> BTreeSet<TaskId> {
@@ -52,7 +52,7 @@ impl Run {
         Ok(())
     }
 
-    fn census(&self) -> Result<Census, String> {
+    pub(super) fn census(&self) -> Result<Census, String> {
         let store = self.store()?;
         // The last repair of a service may not have reached its tasks yet.
         let wanted = store.services().flat_map(|service| {

@@ -93,6 +93,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         false => "no duties".to_owned(),
     };
     let alone = run.lose_majority().await?;
+    run.survive_hang().await?;
     match run.plan.disaster {
         Some(disaster) => {
             run.suffer(disaster, backup).await?;

@@ -15,7 +15,7 @@ use super::{NETWORK, databases, update_cluster};
 pub(crate) const SECRET: &[u8] = b"the password of the site";
 const SECRET_NAME: &str = "password";
 
-const PLAIN: &str = "site";
+pub(crate) const PLAIN: &str = "site";
 /// Needs the secret. It stays for the rest of the run, in which roles change.
 const KEYED: &str = "site-keyed";
 /// Has `--boot-alone=false`.
