@@ -196,6 +196,12 @@ pub trait Controller: Send + 'static {
     /// is lost, but fetches no image.
     fn restart(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 
+    /// Makes the exited container anew: it gets the files of its image again, and keeps its volumes, addresses and log.
+    /// Logs a failure, because the container may start with its old files.
+    fn reset(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Returns whether a person has stopped, killed or removed the container since its last start. A node without a
     /// manager does not restart it then. Must not block.
     fn is_halted(&mut self) -> bool {

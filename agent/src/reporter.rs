@@ -27,6 +27,7 @@ struct Pending {
 pub struct Reporter {
     pending: Mutex<Pending>,
     changed: Notify,
+    confirmed: Notify,
 }
 
 impl Reporter {
@@ -55,6 +56,17 @@ impl Reporter {
     /// Returns whether the managers have confirmed all statuses.
     pub fn is_empty(&self) -> bool {
         self.pending.lock().entries.is_empty()
+    }
+
+    /// Waits until a manager has stored the latest status of a task. The caller may drop the future.
+    pub async fn await_stored(&self, task: TaskId) {
+        loop {
+            let confirmed = self.confirmed.notified();
+            if !self.pending.lock().entries.contains_key(&task) {
+                return;
+            }
+            confirmed.await;
+        }
     }
 
     /// Returns whether one of the waiting statuses has to be sent at once.
@@ -94,6 +106,7 @@ impl Reporter {
             .lock()
             .entries
             .retain(|_, entry| entry.batch == 0 || entry.batch != number);
+        self.confirmed.notify_waiters();
     }
 
     /// Queues all unconfirmed statuses again, because a new session starts.

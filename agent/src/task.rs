@@ -15,8 +15,9 @@ use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::cause::Cause;
-use shoal_proto::object::{Task, TaskState, TaskStatus};
+use shoal_proto::object::{Halt, Task, TaskState, TaskStatus};
 use shoal_proto::spec::RestartCondition;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -86,22 +87,26 @@ struct Inputs {
     session: watch::Receiver<SessionInfo>,
     /// The level that the actor knows; `None` if a change of the level does not matter.
     level: Option<u32>,
+    /// Whether the actor knows of a session; `None` if that does not matter.
+    has_session: Option<bool>,
     shutdown: CancellationToken,
 }
 
 impl Inputs {
     /// Waits for a change. Returns false if the agent stops.
-    async fn changed(&mut self, is_held: bool) -> bool {
+    async fn changed(&mut self) -> bool {
         let level = self.level;
+        let has_session = self.has_session;
         let matters = move |info: &SessionInfo| {
-            is_held && info.connected || level.is_some_and(|level| level != info.level)
+            has_session.is_some_and(|known| known != info.connected)
+                || level.is_some_and(|level| level != info.level)
         };
         tokio::select! {
             biased;
             () = self.shutdown.cancelled() => false,
             changed = self.wanted.changed() => changed.is_ok(),
             Ok(()) = self.leaving.changed() => true,
-            true = async { self.session.wait_for(matters).await.is_ok() }, if is_held || level.is_some() => true,
+            true = async { self.session.wait_for(matters).await.is_ok() }, if has_session.is_some() || level.is_some() => true,
         }
     }
 }
@@ -116,6 +121,12 @@ pub(crate) struct Actor<C> {
     delay: RestartDelay,
     wanted: Wanted,
     is_leaving: bool,
+    /// See [`Controller::is_halted`]. Keeps its value once the task has ended.
+    is_halted: bool,
+    /// Whether the held end has been passed to the reporter.
+    is_announced: bool,
+    /// Whether the last restart in place has failed, maybe because of a file in the container, such as a stale pid file.
+    needs_reset: bool,
     /// Whether the status has to be reported once the container is observed, even if the state stays.
     is_outdated: bool,
     /// `None` until the task has run.
@@ -145,6 +156,9 @@ impl<C: Controller> Actor<C> {
             delay: RestartDelay::new(&task),
             wanted,
             is_leaving: false,
+            is_halted: false,
+            is_announced: false,
+            needs_reset: false,
             is_outdated: stored.is_some() || task.status.is_out_of_service,
             run: stored,
             published: None,
@@ -162,6 +176,7 @@ impl<C: Controller> Actor<C> {
             leaving: self.shared.local.leaving.subscribe(),
             session: self.shared.session.clone(),
             level: None,
+            has_session: None,
             shutdown: self.shared.shutdown.clone(),
         };
         let mut retry = self.shared.backoff();
@@ -170,6 +185,7 @@ impl<C: Controller> Actor<C> {
             let is_news = self.follow(&mut inputs);
             let is_news = self.follow_data(false).await || is_news;
             inputs.level = self.watched_level();
+            inputs.has_session = self.life.is_held().then_some(self.life.has_session);
             if self.wanted.forgotten && self.life.state.is_terminal() {
                 return self.remove().await;
             }
@@ -181,12 +197,11 @@ impl<C: Controller> Actor<C> {
             self.publish(is_news || has_begun || is_unknown).await;
 
             // If an input changes during a wait, the loop selects a new operation.
-            let is_held = self.life.is_held();
             let has_waited = self.await_turn(operation, need, &mut inputs).await;
             let outcome = match has_waited {
                 Ok(()) => tokio::select! {
                     biased;
-                    goes_on = inputs.changed(is_held), if operation.is_waiting() => Err(goes_on),
+                    goes_on = inputs.changed(), if operation.is_waiting() => Err(goes_on),
                     outcome = self.carry_out_and_look(operation) => Ok(outcome),
                 },
                 Err(goes_on) => Err(goes_on),
@@ -230,36 +245,54 @@ impl<C: Controller> Actor<C> {
     }
 
     fn follow_session(&mut self) {
+        if (TaskState::Starting..=TaskState::Running).contains(&self.life.state) {
+            self.is_halted = self.controller.is_halted();
+        }
+
         let info = self.shared.session.borrow();
-        let is_alone = !info.connected && info.autonomy.is_some_and(|autonomy| autonomy.restarts);
+        let may_hold = info.autonomy.is_some_and(|autonomy| autonomy.restarts)
+            && (!info.connected || Feature::Ends.is_in(info.level));
         // The cluster may have started a replacement that writes to the same files.
         let is_rival = || {
             self.task.spec.container.writes_data() && self.run.is_some_and(|run| run.shares_data)
         };
-        self.life.restart = match is_alone && !is_rival() && !self.controller.is_halted() {
+        self.life.restart = match may_hold && !is_rival() && !self.is_halted {
             true => self.wanted.restart,
             false => RestartCondition::None,
         };
+        self.life.has_session = info.connected;
+    }
+
+    /// Prepares the restart in place of a task whose end has just been held. `was_reviving` tells whether the task has
+    /// ended before it was ready after an earlier restart.
+    fn hold(&mut self, operation: Operation, was_reviving: bool) {
+        let life = &self.life;
+        if let Some(run) = self.run.as_mut().filter(|_| life.restarts == 0) {
+            run.first_run = self.shared.clock.now().since(run.since);
+        }
+        self.is_announced = false;
+        self.needs_reset = !life.is_interrupted && (was_reviving || self.delay.is_recent());
+
+        let is_boot = operation == Operation::Observe && life.is_interrupted;
+        let delay = self.delay.begin(is_boot);
+        if !life.has_session {
+            tracing::warn!(
+                task = self.task.name(),
+                error = life.error,
+                ?delay,
+                "a task has ended while this node has no manager; will restart it"
+            );
+        }
     }
 
     /// Records and publishes the result of an operation. Returns whether it was news.
     async fn finish(&mut self, operation: Operation, outcome: Outcome) -> bool {
         self.follow_session();
+        let was_reviving = self.life.is_reviving();
         let is_news = self.life.finish(operation, outcome);
         let life = &self.life;
-        if life.next() == Operation::Hold {
-            if let Some(run) = self.run.as_mut().filter(|_| life.restarts == 0) {
-                run.first_run = self.shared.clock.now().since(run.since);
-            }
-            let is_boot = operation == Operation::Observe && life.is_interrupted;
-            let delay = self.delay.begin(is_boot);
-            let task = self.task.name();
-            tracing::warn!(
-                task,
-                error = life.error,
-                ?delay,
-                "a task has ended while this node has no manager; will restart it"
-            );
+        if life.is_held() && !matches!(operation, Operation::Announce | Operation::Hold) {
+            self.hold(operation, was_reviving);
         } else if is_news && matches!(life.state, TaskState::Failed | TaskState::Rejected) {
             // The managers keep only the last few tasks of a slot.
             tracing::warn!(
@@ -303,7 +336,6 @@ impl<C: Controller> Actor<C> {
             return Ok(());
         }
 
-        let is_held = self.life.is_held();
         let is_possible = async {
             drop(
                 self.shared
@@ -320,7 +352,7 @@ impl<C: Controller> Actor<C> {
         };
         tokio::select! {
             biased;
-            goes_on = inputs.changed(is_held) => Err(goes_on),
+            goes_on = inputs.changed() => Err(goes_on),
             () = is_possible => Ok(()),
         }
     }
@@ -383,12 +415,22 @@ impl<C: Controller> Actor<C> {
                 let ((), stopped) = tokio::join!(biased; unmark, controller.shutdown());
                 stopped.map(Outcome::Stopped)
             }
+            Operation::Announce => {
+                if !std::mem::replace(&mut self.is_announced, true) {
+                    self.send_status();
+                }
+                self.shared.local.reporter.await_stored(self.task.id).await;
+                Ok(Outcome::Announced)
+            }
             Operation::Hold => {
                 sleep_until(self.delay.end()).await;
                 Ok(Outcome::Due)
             }
             Operation::Restart => {
                 self.listening.reset();
+                if self.needs_reset {
+                    controller.reset().await;
+                }
                 controller.restart().await.map(Outcome::Restarted)
             }
             Operation::Idle => {
@@ -473,11 +515,14 @@ impl<C: Controller> Actor<C> {
     }
 
     fn report(&self) {
-        let life = &self.life;
-        if life.is_held() || self.withholds_status() {
-            return;
+        if !self.life.is_held() && !self.withholds_status() {
+            self.send_status();
         }
+    }
 
+    fn send_status(&self) {
+        let life = &self.life;
+        let has_exited = matches!(life.state, TaskState::Complete | TaskState::Failed);
         let status = TaskStatus {
             state: life.state,
             timestamp: self.shared.clock.now(),
@@ -499,14 +544,15 @@ impl<C: Controller> Actor<C> {
                 .filter(|_| life.restarts > 0)
                 .map_or(Duration::ZERO, |run| run.first_run),
             is_out_of_service: self.is_out_of_service(),
+            halt: (has_exited && self.is_halted).then_some(Halt::Stopped),
             ..TaskStatus::default()
         };
 
         // A state lasts if the next operation is `Wait` or `Idle`. Other components wait for such a
         // state, so it is reported at once. All other states are only displayed to users, so their
         // report may be delayed.
-        let passing =
-            !life.is_unhealthy() && !matches!(life.next(), Operation::Wait | Operation::Idle);
+        let lasts = matches!(life.next(), Operation::Wait | Operation::Idle);
+        let passing = !lasts && !life.is_unhealthy() && !life.is_held();
         let reporter = &self.shared.local.reporter;
         reporter.report(self.task.id, status, passing);
     }

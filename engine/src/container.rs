@@ -95,6 +95,11 @@ impl Containers {
         Some(self.inner.containers.find(id).ok()?.name())
     }
 
+    /// Returns `None` if there is no such container, or if it is a plain one.
+    pub fn of_task(&self, id: &str) -> Option<TaskContainer> {
+        task_container(&self.inner.containers.find(id).ok()?)
+    }
+
     /// Creates a container. If `name` is `None`, the engine generates a name.
     ///
     /// # Errors
@@ -252,6 +257,11 @@ impl Containers {
     /// Stops the container if it is running, then starts it.
     pub async fn restart(&self, id: &str, options: StopOptions) -> Result<(), Failure> {
         restart::restart(&self.inner, &self.inner.containers.find(id)?, &options).await
+    }
+
+    /// Gives an exited container the files of its image again. Its id, volumes, addresses and log stay.
+    pub async fn reset(&self, id: &str) -> Result<(), Failure> {
+        restart::reset(&self.inner, &self.inner.containers.find(id)?).await
     }
 
     /// Freezes the container's processes.

@@ -172,6 +172,11 @@ pub enum ControlRequest {
         node: NodeId,
         ids: Vec<AttachmentId>,
     },
+    /// Gives the slot of a task that a person has stopped a new task. Only the task's node sends this request.
+    ResumeSlot {
+        node: NodeId,
+        task: TaskId,
+    },
     /// Stores the image that a manager has found for a tag. Not part of the user API.
     StoreTag(Box<Tag>),
     /// Reports of a node about its images. Not part of the user API.

@@ -34,6 +34,9 @@ pub enum Feature {
     Encryption,
     /// Nodes report the published ports that bypass their firewalls, and these are a problem.
     Firewall,
+    /// Nodes announce the end of a task before they report it. A task that a person has stopped has not completed, and
+    /// the start of its container brings its slot back.
+    Ends,
     /// Trusted proxies are believed about the host and the prefix only on request.
     ForwardedHost,
     /// The cluster stores all guards of routes and ports, and longer routes inherit them unless they are `open`.

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_kit::call_format::FormatChannel;
+use shoal_proto::codec;
 use shoal_proto::error::{ErrorKind, Failure};
-use shoal_proto::id::ServiceId;
+use shoal_proto::id::{ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
     ControlMessage, RegistryAccessRequest, RegistryAccessResponse, ServiceIds,
@@ -78,6 +80,32 @@ impl AgentHandle {
         match self.ask_manager(question).await {
             Ok(removed) => Ok(removed.ids.iter().flat_map(|id| id.parse()).collect()),
             Err(status) => Err(Failure::unavailable(status.message())),
+        }
+    }
+
+    /// Returns whether the cluster is known to have the level for [`Self::resume_slot`].
+    pub fn can_resume_slots(&self) -> bool {
+        Feature::Ends.is_in(self.session().borrow().level)
+    }
+
+    /// Asks for a new task in the slot of a task that a person has stopped on this node.
+    ///
+    /// # Errors
+    /// Fails with `Conflict` if the managers refuse, and with `Unavailable` if none answers in time.
+    pub async fn resume_slot(&self, task: TaskId) -> Result<(), Failure> {
+        let question = |mut manager: DispatcherClient<FormatChannel>| async move {
+            let body = codec::encode(&task).into();
+            manager.resume_slot(ControlMessage { body }).await
+        };
+        match self.ask_manager(question).await {
+            Ok(_) => Ok(()),
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                Err(Failure::conflict(status.message()))
+            }
+            Err(status) => Err(Failure::unavailable(format!(
+                "only a manager can bring a stopped task back: {}",
+                status.message()
+            ))),
         }
     }
 

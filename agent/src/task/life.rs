@@ -3,13 +3,16 @@
 //! ## Design notes
 //! The state machine is level-triggered: [`Life::next`] depends only on the actual and the desired
 //! state. States only move forward. An operation that changes the engine is always completed before
-//! the next one is selected. `Fetch`, `Healthy`, `Wait`, `Delay`, `Hold` and `Idle` can be dropped at any time, which
-//! happens when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
+//! the next one is selected. `Fetch`, `Healthy`, `Wait`, `Delay`, `Announce`, `Hold` and `Idle` can be dropped at any
+//! time, which happens when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
 //!
-//! While the node has no session, the end of a running task is *held*: the task stays `RUNNING`, and nothing is
-//! reported. If a session comes first, the end takes effect. Otherwise the same container starts again. An end that
-//! has taken effect is never taken back, because the managers may have heard of it. An end that a person has caused
-//! is not held: the person may be about to promote a copy of the task's data on another node.
+//! An end that has taken effect is never taken back: the managers may store it much later, and give the task's
+//! addresses away. So the end of a running task is *held* at first, and the task stays `RUNNING`. In a session, the node
+//! *announces* the end by reporting that the task is out of service. The end takes effect when a manager has stored
+//! that. If the node has no session by the end of the restart delay, the container starts again.
+//!
+//! An end that a person has caused is not held: the person may be about to promote a copy of the task's data on another
+//! node.
 
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::cause::{Cause, UNHEALTHY};
@@ -34,6 +37,8 @@ pub enum Operation {
     /// Let the container run until its stop delay has passed.
     Delay,
     Shutdown,
+    /// Wait until a manager has stored that the task is out of service.
+    Announce,
     /// Wait until the restart delay has passed.
     Hold,
     Restart,
@@ -46,7 +51,13 @@ impl Operation {
     pub fn is_waiting(self) -> bool {
         matches!(
             self,
-            Self::Fetch | Self::Healthy | Self::Wait | Self::Delay | Self::Hold | Self::Idle
+            Self::Fetch
+                | Self::Healthy
+                | Self::Wait
+                | Self::Delay
+                | Self::Announce
+                | Self::Hold
+                | Self::Idle
         )
     }
 }
@@ -67,6 +78,8 @@ pub enum Outcome {
     Starving,
     /// The stop delay has passed, or the container cannot serve any more.
     Delayed,
+    /// A manager has stored the announcement of the end.
+    Announced,
     /// The restart delay has passed.
     Due,
     Restarted(ContainerStatus),
@@ -108,6 +121,7 @@ pub struct Life {
     pub is_shortage: bool,
     /// The ends that are held at the moment.
     pub restart: RestartCondition,
+    pub has_session: bool,
     /// Whether the container is known to have run, with no end reported. The state of the cluster does not show that.
     pub has_run: bool,
     /// See `TaskStatus::restarts`.
@@ -153,13 +167,14 @@ impl Life {
             is_interrupted: false,
             is_shortage: false,
             restart: RestartCondition::None,
+            has_session: false,
             has_run: false,
             restarts: 0,
             revival: None,
         }
     }
 
-    /// Returns whether the task has ended, and the managers must not hear of it.
+    /// Returns whether the task has ended, and the managers must not take it for ended yet.
     pub fn is_held(&self) -> bool {
         matches!(self.revival, Some(Revival::Held(_) | Revival::Due(_)))
     }
@@ -189,7 +204,9 @@ impl Life {
             RestartCondition::OnFailure => end != TaskState::Complete,
             RestartCondition::Any => true,
         };
-        is_replaced && self.has_run && self.desired <= TaskState::Running
+        // A machine that shuts down has no time for two reports.
+        let is_urgent = self.has_session && self.is_interrupted;
+        is_replaced && self.has_run && self.desired <= TaskState::Running && !is_urgent
     }
 
     /// Lets a held end take effect unless it can still be held. Returns whether the task has ended by this call.
@@ -218,6 +235,9 @@ impl Life {
             return Operation::Observe;
         }
         match self.revival {
+            Some(Revival::Held(_) | Revival::Due(_)) if self.has_session => {
+                return Operation::Announce;
+            }
             Some(Revival::Held(_)) => return Operation::Hold,
             Some(Revival::Due(_)) => return Operation::Restart,
             Some(Revival::Started) | None => {}
@@ -300,6 +320,11 @@ impl Life {
             Outcome::Healthy => {
                 self.revival.take().is_some() || self.enter(TaskState::Running, "started")
             }
+            Outcome::Announced if self.has_session => {
+                self.restart = RestartCondition::None;
+                self.release()
+            }
+            Outcome::Announced => false,
             Outcome::Due => {
                 if let Some(Revival::Held(end)) = self.revival {
                     self.revival = Some(Revival::Due(end));
@@ -425,7 +450,7 @@ impl Life {
                 self.enter(TaskState::Rejected, "preparing")
             }
             Operation::Start | Operation::Restart => self.enter(TaskState::Failed, "starting"),
-            Operation::Healthy | Operation::Wait | Operation::Hold => {
+            Operation::Healthy | Operation::Wait | Operation::Announce | Operation::Hold => {
                 self.enter(TaskState::Failed, "failed")
             }
         }

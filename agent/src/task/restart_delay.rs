@@ -17,6 +17,7 @@ pub(crate) struct RestartDelay {
     next: Duration,
     /// End of the last pause.
     end: Instant,
+    has_begun: bool,
 }
 
 impl RestartDelay {
@@ -27,6 +28,7 @@ impl RestartDelay {
             first,
             next: first,
             end: Instant::now(),
+            has_begun: false,
         }
     }
 
@@ -39,7 +41,13 @@ impl RestartDelay {
         };
         self.next = (pause * 2).min(LONGEST).max(self.first);
         self.end = Instant::now() + pause;
+        self.has_begun = true;
         pause
+    }
+
+    /// Returns whether the run after the last pause has not lasted yet. The first run follows no pause.
+    pub(crate) fn is_recent(&self) -> bool {
+        self.has_begun && self.end.elapsed() < LONGEST
     }
 
     pub(crate) fn end(&self) -> Instant {

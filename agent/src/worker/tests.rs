@@ -34,6 +34,7 @@ struct Pretended {
     /// Ends all containers that are running.
     crashes: watch::Sender<Option<End>>,
     restarts: Mutex<u32>,
+    resets: Mutex<u32>,
     shares_data: Mutex<bool>,
     is_halted: Mutex<bool>,
     /// Number of removals that fail before one succeeds.
@@ -103,6 +104,9 @@ impl Controller for PretendedController {
     async fn restart(&mut self) -> Result<ContainerStatus, Failure> {
         *self.engine.restarts.lock() += 1;
         self.start().await
+    }
+    async fn reset(&mut self) {
+        *self.engine.resets.lock() += 1;
     }
     fn is_halted(&mut self) -> bool {
         *self.engine.is_halted.lock()

@@ -412,6 +412,19 @@ impl Controller for TaskController {
         self.start().await
     }
 
+    async fn reset(&mut self) {
+        let Some(found) = self.found() else {
+            return;
+        };
+        let containers = self.shared.engine.containers();
+        let reset = to_the_end(async move { containers.reset(&found.id).await }).await;
+        let task = self.task.name();
+        match reset {
+            Ok(()) => tracing::warn!(task, "a restart has failed; made the container anew"),
+            Err(failure) => tracing::warn!(task, %failure, "cannot make the container anew"),
+        }
+    }
+
     fn is_halted(&mut self) -> bool {
         match self.found() {
             Some(found) => found.is_halted,

@@ -20,6 +20,7 @@ mod outage;
 mod report;
 mod requests;
 mod resource;
+mod resume;
 mod root;
 pub mod route_guards;
 mod service;
@@ -232,6 +233,7 @@ pub fn plan_request(
         }
         ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
+        ControlRequest::ResumeSlot { node, task } => resume::slot(store, *node, *task).map(done),
         ControlRequest::Report(reports) => Ok(report::changes(store, reports, now)),
     }
 }

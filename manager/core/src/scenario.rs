@@ -8,6 +8,7 @@ mod diagnosis;
 mod disk_pressure;
 mod global;
 mod growth;
+mod halts;
 mod hosts;
 mod interruptions;
 mod job;

@@ -9,7 +9,7 @@ use shoal_kit::byte_stream;
 use shoal_proto::assignment::parts;
 use shoal_proto::codec;
 use shoal_proto::control::{AttachmentRequest, ControlRequest, ControlResponse};
-use shoal_proto::error::{Failure, chain};
+use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeDescription;
 use shoal_proto::spec::{NodeRole, REGISTRY_LABEL, REGISTRY_RIGHTS, REGISTRY_USERS};
@@ -19,7 +19,7 @@ use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
-    ReportVolumesResponse, ServiceIds, StreamChunk, WatchImagesRequest,
+    ReportVolumesResponse, ResumeSlotResponse, ServiceIds, StreamChunk, WatchImagesRequest,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -232,6 +232,24 @@ impl DispatcherRpc for DispatcherService {
         Ok(Response::new(ControlMessage {
             body: codec::encode(&answer).into(),
         }))
+    }
+
+    async fn resume_slot(
+        &self,
+        request: Request<ControlMessage>,
+    ) -> Result<Response<ResumeSlotResponse>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        let task = codec::decode(&request.get_ref().body)
+            .map_err(|error| Status::invalid_argument(chain(&error)))?;
+        match self
+            .0
+            .control(ControlRequest::ResumeSlot { node, task })
+            .await
+        {
+            Ok(_) => Ok(Response::new(ResumeSlotResponse {})),
+            Err(failure) if failure.kind == ErrorKind::Unavailable => Err(unavailable(&failure)),
+            Err(failure) => Err(Status::failed_precondition(failure.message)),
+        }
     }
 
     async fn find_image(

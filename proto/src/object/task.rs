@@ -108,9 +108,28 @@ pub struct TaskStatus {
     /// The data that the node has found in the mounts of a task that has started. Entries are never taken back.
     #[serde(skip_serializing_if = "is_default")]
     pub found: Box<[Found]>,
+    /// `None` unless a person has ended the task by stopping, killing or removing its container.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub halt: Option<Halt>,
+}
+
+/// The course of a task that was stopped from outside the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Halt {
+    /// The restart policy decides by the exit code. After the code 0, the managers store `SHUTDOWN` for `COMPLETE`.
+    Stopped,
+    /// A person has asked to start the container again, so the slot gets a new task whatever the policy says.
+    Resumed,
 }
 
 impl TaskStatus {
+    /// Returns whether the program has exited with 0 after a person stopped it. Restart policies take that for a
+    /// success, but the task has not completed.
+    pub fn is_halted_cleanly(&self) -> bool {
+        self.state == TaskState::Shutdown && self.halt == Some(Halt::Stopped)
+    }
+
     /// Returns `None` until the program has ended. The task itself ends when its last bytes have arrived.
     pub fn exit_code(&self) -> Option<i32> {
         self.container.as_ref()?.exit_code

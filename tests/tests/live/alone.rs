@@ -220,6 +220,43 @@ fn a_task_that_a_person_has_stopped_waits_for_a_manager() -> anyhow::Result<()> 
 }
 
 #[test]
+fn a_slot_returns_after_a_stop_and_a_stale_pid_file_blocks_no_restart() -> anyhow::Result<()> {
+    let lab = Lab::up("stale", 1, 1)?;
+    lab.load_image(&["w1"])?;
+    let flags = "--constraint node.role==worker --restart-condition on-failure --mount dst=/data";
+    let script = "[ -e /pid ] && exit 1; touch /pid; echo run >>/data/runs; echo started
+trap 'exit 0' TERM; until [ -e /crash ]; do sleep 0.2; done; exit 1";
+    lab.service("m1", "queue", flags, &["sh", "-c", script])?;
+    converged(&lab, "m1", "queue", "1/1")?;
+
+    let stopped = container_of(&lab, "queue")?;
+    lab.ok("w1", &format!("stop {stopped}"))?;
+    lab.ok("w1", &format!("start {stopped}"))?;
+    await_running(&lab, "w1", "queue")?;
+    converged(&lab, "m1", "queue", "1/1")?;
+    let refusal = lab.docker("w1", &["start", &stopped])?.refused()?;
+    ensure!(refusal.contains("another task"), "{refusal}");
+
+    let container = container_of(&lab, "queue")?;
+    let runs = || lab.ok("w1", &format!("exec {container} cat /data/runs"));
+    let before = runs()?.lines().count();
+    lab.shoal(&["kill", "-9", "m1"])?.ok()?;
+    await_no_session(&lab, "w1")?;
+    lab.ok("w1", &format!("exec {container} touch /crash"))?;
+    until(
+        60,
+        "the container runs again with its volume and log",
+        || {
+            ensure!(runs()?.lines().count() == before + 1, "no further run");
+            let log = lab.ok("w1", &format!("logs {container}"))?;
+            ensure!(log.matches("started").count() == 2, "{log}");
+            Ok(())
+        },
+    )?;
+    lab.down()
+}
+
+#[test]
 fn a_shutdown_lets_open_requests_end() -> anyhow::Result<()> {
     let lab = Lab::up_with("leaves", 1, 1, &SHUTS_DOWN)?;
     lab.load_image(&["m1", "w1"])?;

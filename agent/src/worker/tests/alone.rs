@@ -1,5 +1,7 @@
 //! Tasks that end while the node has no session.
 
+use shoal_proto::level::LEVEL;
+use shoal_proto::object::Halt;
 use shoal_proto::object::alone::Restraint;
 use shoal_proto::spec::{Mount, RestartCondition, RestartPolicy};
 use tokio::time::sleep;
@@ -30,6 +32,17 @@ impl Bench {
                 ..Autonomy::default()
             });
         });
+        bench
+    }
+
+    /// Returns a node that runs one task, and has a session at the present level.
+    async fn connected() -> Self {
+        let bench = Self::cut_off(|_| ()).await;
+        bench.session.send_modify(|info| {
+            info.connected = true;
+            info.level = LEVEL;
+        });
+        bench.status_after(1).await;
         bench
     }
 
@@ -157,4 +170,45 @@ async fn a_restarted_task_is_out_of_service_until_it_listens() {
     assert!(is_out() && !status.can_serve());
     let status = bench.status_after(10).await.expect("a status");
     assert!(!is_out() && status.can_serve());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_takes_effect_when_a_manager_has_stored_its_announcement() {
+    let bench = Bench::connected().await;
+    bench.engine.crashes.send_replace(Some(exit(1)));
+    bench.reported(ONE, TaskState::Running).await;
+    let status = bench.status_after(1).await.expect("a status");
+    assert_eq!((status.state, status.halt), (TaskState::Failed, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_that_no_manager_has_stored_is_restarted_when_the_session_ends() {
+    let bench = Bench::connected().await;
+    let status = bench.end(exit(1), 60).await.expect("a status");
+    assert!(status.state == TaskState::Running && !status.can_serve());
+    assert_eq!(*bench.engine.restarts.lock(), 0);
+
+    bench.session.send_modify(|info| info.connected = false);
+    let status = bench.status_after(1).await.expect("a status");
+    assert_eq!((status.restarts, status.can_serve()), (1, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_by_a_person_is_reported_at_once() {
+    let bench = Bench::connected().await;
+    *bench.engine.is_halted.lock() = true;
+    let status = bench.end(exit(0), 1).await.expect("a status");
+    assert!(status.state.is_terminal());
+    assert_eq!(status.halt, Some(Halt::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_failed_restart_makes_the_container_anew() {
+    let bench = Bench::cut_off(|_| ()).await;
+    // The time until the next exit includes the pause.
+    for (seconds, resets) in [(100, 0), (10, 0), (100, 1), (10, 1)] {
+        bench.end(exit(1), seconds).await;
+        assert_eq!(*bench.engine.resets.lock(), resets);
+    }
+    assert_eq!(*bench.engine.restarts.lock(), 4);
 }

@@ -148,11 +148,56 @@ pub(super) async fn start(context: Arc<Context>, request: Request) -> Answer {
     if request.wants(Adaptation::ComposeStart) {
         crate::outputs::await_subscription(&context.engine, &context.outputs, request.id()).await;
     }
-    if !checkpoints::start_from(&context, &request).await? {
+    if !checkpoints::start_from(&context, &request).await?
+        && !resume_slot(&context, request.id()).await?
+    {
         let started = context.engine.containers().start(request.id()).await;
         explain_task(&context, request.id(), started).await?;
     }
     Ok(no_content())
+}
+
+/// Asks the managers for a new task if a person has stopped this container of a task. Returns `false` for any other
+/// container.
+async fn resume_slot(context: &Context, container: &str) -> Result<bool, Failure> {
+    let found = context.engine.containers().of_task(container);
+    let Some(halted) = found.filter(|one| one.is_halted && !one.phase.is_running()) else {
+        return Ok(false);
+    };
+    let Some(agent) = context.node.agent().filter(|one| one.can_resume_slots()) else {
+        return Ok(false);
+    };
+    agent.resume_slot(halted.task).await.map(|()| true)
+}
+
+/// Restarts the container of a task as a stop and a start would, because its exit ends the task. Returns `false` for any
+/// other container, and on a node without a manager, which restarts the task in place.
+async fn restart_task(
+    context: &Context,
+    container: &str,
+    options: StopOptions,
+) -> Result<bool, Failure> {
+    let containers = context.engine.containers();
+    let is_running = containers
+        .of_task(container)
+        .is_some_and(|one| one.phase.is_running());
+    if !is_running {
+        return resume_slot(context, container).await;
+    }
+    let agent = context.node.agent();
+    if !agent.is_some_and(|one| one.can_resume_slots() && one.session().borrow().connected) {
+        return Ok(false);
+    }
+
+    match containers.stop(container, options).await {
+        Err(failure) if failure.kind != ErrorKind::NotModified => return Err(failure),
+        _ => {}
+    }
+    match resume_slot(context, container).await {
+        // The restart policy may have replaced the task already.
+        Err(failure) if failure.kind != ErrorKind::Conflict => Err(failure),
+        _ => Ok(true),
+    }
 }
 
 fn stop_options(request: &Request) -> Result<StopOptions, ApiError> {
@@ -174,6 +219,10 @@ pub(super) async fn stop(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(super) async fn restart(context: Arc<Context>, request: Request) -> Answer {
+    if restart_task(&context, request.id(), stop_options(&request)?).await? {
+        return Ok(no_content());
+    }
+
     let containers = context.engine.containers();
     let started = containers
         .restart(request.id(), stop_options(&request)?)

@@ -1,14 +1,17 @@
-//! The operation `restart`: a stop and a start that clients see as one step.
+//! The operation `restart`: a stop and a start that clients see as one step. Also the reset of a task's container between
+//! two runs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::RwLock;
 
-use super::{start, stop};
+use super::{create, start, stop};
 use crate::container::api::StopOptions;
 use crate::container::instance::Container;
+use crate::container::lifecycle::Phase;
 use crate::container::{network, tell};
 use crate::engine::Inner;
 
@@ -44,6 +47,30 @@ pub(crate) async fn restart(
     unless_done(start::start(inner, container, start::Starter::User).await)?;
     tell(inner, container, "restart", &[]);
     Ok(())
+}
+
+/// Replaces the root file system of an exited container by a new one. A second call completes an interrupted one.
+pub(crate) async fn reset(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
+    let _locks = start::lock_for_start(container).await;
+    // A copy that uses the files may be waiting for these locks.
+    let users = container.file_users.try_write().ok();
+    if users.is_none() || container.phase() != Phase::Exited {
+        return Err(Failure::conflict(format!(
+            "container {} is in use",
+            container.id
+        )));
+    }
+
+    let inner = Arc::clone(inner);
+    let record = container.record().clone();
+    blocking::try_run(move || {
+        // The old file system may be the last user of the layers.
+        let layers = inner.images.layers();
+        let _pins = Vec::from_iter(record.layers.iter().map(|layer| layers.pin(layer)));
+        inner.snapshots.remove(&record.id)?;
+        create::prepare_snapshots(&inner, &record)
+    })
+    .await
 }
 
 /// Ignores the failure of a step that somebody else has already taken.

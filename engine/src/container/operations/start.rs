@@ -129,7 +129,7 @@ type StartLocks<'a> = (
 /// Acquires the locks for a start. First waits until no other operation has the container's root
 /// file system mounted, because it must not be mounted twice. Then waits for the operation lock. In
 /// this order, a user can stop or remove the container while the start waits for the files.
-async fn lock_for_start(container: &Arc<Container>) -> StartLocks<'_> {
+pub(super) async fn lock_for_start(container: &Arc<Container>) -> StartLocks<'_> {
     loop {
         let files = match container.phase().has_process() {
             true => None,

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use shoal_proto::control::Report;
 use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::cause::Cause;
 use shoal_proto::object::{NodeState, NodeStatus, Task, TaskState, TaskStatus};
 use shoal_proto::spec::Mount;
@@ -20,6 +21,8 @@ use crate::store::change::{Change, Expect, NodePatch, TaskPatch};
 use crate::store::{Store, listening};
 
 const LONGEST_PATH: usize = 4096;
+/// Error of a task that a person has stopped, although its program has exited with 0.
+const HALTED: &str = "the container was stopped from outside";
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
     let mut outage = None;
@@ -164,7 +167,17 @@ fn task_status(
     now: Timestamp,
 ) -> Option<Change> {
     let task = store.task(id)?;
+    if is_overtaken(&task.status, status) {
+        return None;
+    }
+
     let mut status = status.clone();
+    status.halt = status.halt.filter(|_| store.allows(Feature::Ends));
+    if status.halt.is_some() && status.state == TaskState::Complete {
+        status.state = TaskState::Shutdown;
+        "shutdown".clone_into(&mut status.message);
+        HALTED.clone_into(&mut status.error);
+    }
     // The agent does not know why the managers have stopped the task.
     if task.status.cause() == Some(Cause::Evicted) && status.error.is_empty() {
         status.message.clone_from(&task.status.message);
@@ -194,6 +207,12 @@ fn task_status(
         id,
         patch: Box::new(patch),
     })
+}
+
+/// Returns whether a status announces an exit after which the node has restarted the container. A manager that could not
+/// commit passes such a status on when it can again, although the node has since reported through another one.
+fn is_overtaken(stored: &TaskStatus, new: &TaskStatus) -> bool {
+    new.state == TaskState::Running && new.exit_code().is_some() && new.restarts < stored.restarts
 }
 
 /// Returns the stored findings of a task with the new ones that its spec allows.

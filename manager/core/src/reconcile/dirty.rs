@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::id::StackId;
-use shoal_proto::object::{Network, Node, Service, Slot, Task, TaskState, Volume, VolumeKind};
+use shoal_proto::object::{
+    Halt, Network, Node, Service, Slot, Task, TaskState, Volume, VolumeKind,
+};
 use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
 
 use super::Dirty;
@@ -314,7 +316,11 @@ impl Dirty {
         let conduct = |task: &Task| (task.status.restarts, task.status.is_out_of_service);
         let is_news_for_update = before.is_some_and(|old| conduct(old) != conduct(after))
             && service.is_some_and(|service| service.update_status.is_some());
+        // The check of a single slot could delete a resumed task before the slot is filled.
+        let is_resumed = after.status.halt == Some(Halt::Resumed)
+            && before.is_some_and(|old| old.status.halt != after.status.halt);
         if is_moving
+            || is_resumed
             || is_news_for_update
             || (moved || !same || is_refused)
                 && service.is_some_and(|service| waits_for_task(service))

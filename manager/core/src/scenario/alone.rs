@@ -492,3 +492,15 @@ fn the_report_names_what_would_not_come_back_unless_a_user_has_chosen_so() {
     change_cluster(&mut world, |one| one.spec.boots_alone = Some(false));
     assert_eq!(found(&world), "");
 }
+
+#[test]
+fn a_late_announcement_of_an_exit_leaves_a_restarted_task_in_service() {
+    let (mut world, id) = started(1, replicated("web", 1));
+    let task = world.running(id).remove(0);
+    world.report_change(&task, |status| status.restarts = 1);
+    world.report_change(&task, |status| {
+        status.is_out_of_service = true;
+        status.container.get_or_insert_default().exit_code = Some(1);
+    });
+    assert!(world.store.task(task.id).unwrap().status.can_serve());
+}

@@ -69,7 +69,8 @@ impl Freshness {
 
         // A container that exists or has done its work needs no credentials. New ones may let a failed pull succeed.
         if difference == Difference::CredentialsOnly {
-            return !(TaskState::Ready..=TaskState::Complete).contains(&task.status.state);
+            return !(TaskState::Ready..=TaskState::Complete).contains(&task.status.state)
+                && !task.status.is_halted_cleanly();
         }
 
         // The task of a global service has its node from the start, and waits for ever if its own spec excludes that.

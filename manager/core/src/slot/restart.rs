@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskState, TaskStatus};
+use shoal_proto::object::{
+    Halt, Node, NodeState, RestartTrack, Service, Task, TaskState, TaskStatus,
+};
 use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
@@ -74,10 +76,11 @@ fn end(task: &Task, now: Timestamp) -> Timestamp {
 /// node.
 pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
     let policy = policy(task);
-    let state = task.status.state;
+    let is_success = task.status.state == TaskState::Complete || task.status.is_halted_cleanly();
     match policy.condition {
+        _ if task.status.halt == Some(Halt::Resumed) => return true,
         RestartCondition::None => return false,
-        RestartCondition::OnFailure if state == TaskState::Complete => return false,
+        RestartCondition::OnFailure if is_success => return false,
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::object::{Task, TaskState};
+use shoal_proto::object::{Halt, Task, TaskState};
 use shoal_proto::time::Timestamp;
 
 /// The end of a task. Durations count from [`began`].
@@ -12,7 +12,7 @@ pub(crate) enum Fate {
     NeverStarted,
     /// The machine has gone down, or has been out of reach for so long that the task is orphaned.
     Interrupted,
-    /// The cluster has stopped the task.
+    /// The cluster has stopped the task, or a person has stopped it only for a while.
     Stopped,
     /// The program has exited with 0.
     Exited(Duration),
@@ -26,6 +26,8 @@ impl Fate {
         let lasted = task.ended_at.since(began(task));
         Some(match task.status.state {
             state if !state.is_terminal() => return None,
+            _ if task.status.halt == Some(Halt::Resumed) => Self::Stopped,
+            _ if task.status.is_halted_cleanly() => Self::Exited(lasted),
             _ if task.status.is_interrupted => Self::Interrupted,
             TaskState::Orphaned => Self::Interrupted,
             TaskState::Rejected if task.running_since.is_zero() => Self::NeverStarted,
@@ -44,7 +46,7 @@ pub(crate) fn began(task: &Task) -> Timestamp {
     }
 }
 
-/// Returns whether a task has terminated although nobody stopped it, and its machine kept running.
+/// Returns whether a task has terminated although the cluster did not stop it, and its machine kept running.
 pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
     !matches!(
         Fate::of(task),

@@ -29,6 +29,7 @@ pub(super) fn describe(task: &Arc<Task>) -> Finding {
             Kind::Rejected,
             format!("the node rejected the task: {error}"),
         ),
+        _ if status.is_halted_cleanly() => Finding::problem(Kind::Exited, error),
         (_, TaskState::Complete) => {
             Finding::problem(Kind::Exited, "the container exited with code 0")
                 .advise("keep the program in the foreground, or run it as a job")
@@ -63,7 +64,9 @@ pub(super) fn no_restart(case: Case<'_>, task: &Arc<Task>) -> Finding {
     let policy = policy(task);
     let reason = match policy.condition {
         RestartCondition::None => "the restart condition is none".to_owned(),
-        RestartCondition::OnFailure if task.status.state == TaskState::Complete => {
+        RestartCondition::OnFailure
+            if task.status.state == TaskState::Complete || task.status.is_halted_cleanly() =>
+        {
             "the restart condition is on-failure".to_owned()
         }
         _ => format!("--restart-max-attempts {} is used up", policy.max_attempts),

@@ -95,6 +95,7 @@ impl<'a> ServiceHealth<'a> {
 fn error_of<'a>(store: &Store, service: &Service, task: &'a Task) -> &'a str {
     let counts = match task.status.state {
         TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Shutdown => task.status.is_halted_cleanly(),
         TaskState::Complete => !service.spec.mode.is_job(),
         state => {
             let is_away = task.node_id.is_some() && is_gone(store.node_of(task));

@@ -58,6 +58,7 @@ impl Outcome {
         match task.status.state {
             TaskState::Complete => Some(Self::Completed),
             _ if goes_on => None,
+            _ if task.status.is_halted_cleanly() => Some(Self::GivenUp),
             _ if !should_restart(task, task.ended_at) => Some(Self::GivenUp),
             TaskState::Failed | TaskState::Rejected if !task.status.is_interrupted => {
                 Some(Self::Failed)

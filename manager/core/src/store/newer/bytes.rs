@@ -246,6 +246,7 @@ fn task() -> Object {
     task.status.is_out_of_service = true;
     task.status.is_shortage = true;
     task.status.is_starving = true;
+    task.status.halt = Some(shoal_proto::object::Halt::Stopped);
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

@@ -145,6 +145,9 @@ impl Restrict for TaskStatus {
         if !Feature::Data.is_in(level) {
             self.found = Box::default();
         }
+        if !Feature::Ends.is_in(level) {
+            self.halt = None;
+        }
     }
 }
 

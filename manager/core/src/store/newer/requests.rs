@@ -17,6 +17,7 @@ const fn needs_of(request: &ControlRequest) -> &'static [(Feature, &'static str)
     use ControlRequest as R;
 
     match request {
+        R::ResumeSlot { .. } => &[(Feature::Ends, "starting a stopped task")],
         // Specs also come from stacks and rollbacks, so their validation asks `specs`.
         R::StoreTag(_)
         | R::ReportImages { .. }
