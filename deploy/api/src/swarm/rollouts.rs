@@ -8,7 +8,7 @@ use shoal_manager_core::slot::drain::{Step, awaited_volumes, progress};
 use shoal_operations::rights::ownership::stack_of;
 use shoal_operations::volumes::drain::is_stuck;
 use shoal_operations::volumes::{Measurements, Sizes};
-use shoal_proto::control::ControlRequest;
+use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::object::rollout::{Revision, Steering};
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::spec::{Availability, ServiceSpec};
@@ -26,8 +26,12 @@ async fn steer(context: &Context, request: Request, steering: Steering) -> Answe
     let cluster = Cluster::open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
     let change = ControlRequest::SteerService { id, steering };
-    cluster.revise(&request, change).await?;
-    Ok(empty(StatusCode::OK))
+    match cluster.revise(&request, change).await? {
+        ControlResponse::Service(_, warnings) if !warnings.is_empty() => {
+            json(&serde_json::json!({ "Warnings": warnings }))
+        }
+        _ => Ok(empty(StatusCode::OK)),
+    }
 }
 
 pub(crate) async fn pause(context: Arc<Context>, request: Request) -> Answer {

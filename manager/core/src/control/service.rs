@@ -7,6 +7,7 @@ use shoal_proto::extension::routes::{AUTOSCALE, AUTOSCALE_TARGET};
 use shoal_proto::extension::{Extended, misplaced};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::object::Service;
+use shoal_proto::object::rollout::FormerSpec;
 use shoal_proto::spec::{ServiceSpec, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
@@ -15,6 +16,7 @@ use crate::cluster::lifted;
 use crate::network::allocator::uses_ingress;
 use crate::services::job;
 use crate::services::revision::{self, Rollback};
+use crate::services::stack::{keep_secrets, vain_rollback};
 use crate::services::validate;
 use crate::store::change::Change;
 use crate::store::constraint::{platform_fits, platform_names};
@@ -172,10 +174,35 @@ pub(super) fn roll_back(
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
     check_version(store, service, version)?;
-    let target = revision::default_target(store, service, now);
-    let rollback = target.map_or(Rollback::ToPrevious, |former| Rollback::To(former));
-    let updated = revision::roll_back(store, service, rollback, now)?;
+    if let Some(target) = revision::default_target(store, service, now) {
+        return restore(store, service, target, now);
+    }
+
+    let updated = revision::roll_back(store, service, Rollback::ToPrevious, now)?;
     Ok(one(Change::update(updated), Reply::Service(id, Vec::new())))
+}
+
+/// Rolls a service back to a former spec, except for the secrets that a stack has replaced since.
+pub(super) fn restore(
+    store: &Store,
+    service: &Arc<Service>,
+    former: &FormerSpec,
+    now: Timestamp,
+) -> Result<Planned, Failure> {
+    let mut target = former.clone();
+    let mut warnings = Vec::new();
+    for name in keep_secrets(store, &service.spec, &mut target.spec) {
+        warnings.push(format!(
+            "secret {name} keeps its newer content: `stack rollback --with-secrets` takes it back"
+        ));
+    }
+    if !warnings.is_empty() && !revision::is_other_release(&target.spec, &service.spec) {
+        return Err(vain_rollback(&warnings));
+    }
+
+    let updated = revision::roll_back(store, service, Rollback::To(&target), now)?;
+    let reply = Reply::Service(service.id, warnings);
+    Ok(one(Change::update(updated), reply))
 }
 
 pub(super) fn run_job(

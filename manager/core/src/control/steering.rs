@@ -11,7 +11,7 @@ use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, node, one, service};
-use crate::services::revision::{self, Rollback};
+use crate::services::revision;
 use crate::services::update::is_running;
 use crate::slot::direction::{canaries, is_going_back};
 use crate::store::Store;
@@ -69,11 +69,11 @@ pub(super) fn steer(
         Steering::Resume => with_status(resume(service, now)?),
         Steering::Promote => with_status(promote(service)?),
         Steering::Rebalance => rebalance(store, service)?,
-        Steering::RollBackTo(number) => roll_back_to(store, service, number, now)?,
+        Steering::RollBackTo(number) => return roll_back_to(store, service, number, now),
         Steering::RollBackToLastGood => {
             let good = revision::last_good(store, service, now)
                 .ok_or_else(|| refusal(service, "has no earlier revision that was good"))?;
-            revision::roll_back(store, service, Rollback::To(good), now)?
+            return service::restore(store, service, good, now);
         }
     };
     Ok(one(Change::update(steered), Reply::Service(id, Vec::new())))
@@ -173,7 +173,7 @@ fn roll_back_to(
     service: &Arc<Service>,
     number: u64,
     now: Timestamp,
-) -> Result<Service, Failure> {
+) -> Result<Planned, Failure> {
     let found = service
         .history
         .iter()
@@ -184,5 +184,5 @@ fn roll_back_to(
             "service {name} has no earlier revision {number}: see `shoal service history {name}`"
         )));
     };
-    revision::roll_back(store, service, Rollback::To(former), now)
+    service::restore(store, service, former, now)
 }

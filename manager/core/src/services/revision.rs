@@ -34,7 +34,7 @@ pub use history::{current, last_good, scaled_like};
 pub(crate) use history::{is_same, judged, with_comparison};
 pub use logins::Logins;
 pub use previous::default_target;
-pub(crate) use previous::may_undo;
+pub(crate) use previous::{is_other_release, may_undo};
 pub(crate) use proven::{beyond_previous, users_of};
 
 /// The occasion of a rollback, which also names its target.

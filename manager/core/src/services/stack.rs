@@ -29,6 +29,7 @@ pub use self::difference::{Action, with_protection};
 pub use self::progress::{Progress, progress};
 pub(crate) use self::removal::remove_services;
 pub use self::restore::{Restored, restored};
+pub(crate) use self::restore::{keep_secrets, vain_rollback};
 use crate::store::change::{Change, Expect, ObjectKey};
 use crate::store::draft::Draft;
 

@@ -27,8 +27,8 @@ impl Store {
         newest.or_else(|| self.config_by_name(name))
     }
 
-    /// Gives the references of a service the versions that their names mean. The deployments of a stack alone choose
-    /// the versions of its own services.
+    /// Gives the references of a service the versions that their names mean. The names stay, for the next version and
+    /// for `--secret-rm`. The deployments of a stack alone choose the versions of its own services.
     pub fn follow_names(&self, spec: &mut ServiceSpec) {
         let own = spec.labels.get(NAMESPACE_LABEL);
         let is_foreign = |labels: &Labels| labels.get(NAMESPACE_LABEL) != own;
@@ -38,14 +38,12 @@ impl Store {
             let newest = self.versioned_secret(&reference.name);
             if let Some(newest) = newest.filter(|one| is_foreign(&one.spec.labels)) {
                 reference.id = newest.id;
-                reference.name.clone_from(&newest.spec.name);
             }
         }
         for reference in &mut container.configs {
             let newest = self.versioned_config(&reference.name);
             if let Some(newest) = newest.filter(|one| is_foreign(&one.spec.labels)) {
                 reference.id = newest.id;
-                reference.name.clone_from(&newest.spec.name);
             }
         }
     }

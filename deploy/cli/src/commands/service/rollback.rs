@@ -2,6 +2,7 @@
 
 use clap::Args;
 use shoal_cli_client::context::Context;
+use shoal_cli_client::look;
 use shoal_render::output;
 
 use super::steer::path;
@@ -34,11 +35,10 @@ impl RollbackArgs {
         let service = context.service(&self.service).await?;
         if let Some(revision) = &self.to {
             let request = context.client.post(path(&service.id, "rollback"));
-            request
+            let request = request
                 .query("to", revision)
-                .query_some("message", self.message.message)
-                .done()
-                .await?;
+                .query_some("message", self.message.message);
+            output::warnings(&look::warnings(&request.json().await?));
         } else {
             let options = UpdateOptions {
                 rollback: true,

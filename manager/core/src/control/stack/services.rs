@@ -39,6 +39,7 @@ pub(super) fn bind(
     Ok(service)
 }
 
+/// An external reference keeps its name, so that later updates find the newest version.
 fn bind_files(
     store: &Store,
     container: &mut ContainerSpec,
@@ -56,7 +57,9 @@ fn bind_files(
         };
         let found = found.ok_or_else(|| missing("secret", &reference.name))?;
         reference.id = found.id;
-        reference.name.clone_from(&found.spec.name);
+        if own.secrets.contains_key(&reference.name) {
+            reference.name.clone_from(&found.spec.name);
+        }
     }
     for reference in &mut container.configs {
         let found = match own.configs.get(&reference.name) {
@@ -65,7 +68,9 @@ fn bind_files(
         };
         let found = found.ok_or_else(|| missing("config", &reference.name))?;
         reference.id = found.id;
-        reference.name.clone_from(&found.spec.name);
+        if own.configs.contains_key(&reference.name) {
+            reference.name.clone_from(&found.spec.name);
+        }
     }
     Ok(())
 }

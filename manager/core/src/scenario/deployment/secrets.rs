@@ -1,6 +1,7 @@
 //! Secrets, logins and replicas in the rollbacks of stacks, and the users of secrets.
 
 use shoal_proto::control::ControlResponse;
+use shoal_proto::object::rollout::Steering;
 use shoal_proto::spec::RegistryAuth;
 
 use super::*;
@@ -90,6 +91,27 @@ fn a_rollback_keeps_and_names_a_replaced_password_unless_a_flag_takes_it_back() 
 }
 
 #[test]
+fn the_rollback_of_one_service_keeps_a_replaced_password() {
+    let mut shop = with_password("leaked");
+    shop.set_image("app", "app:2");
+    shop.deploy();
+    shop.set_password("fresh");
+    shop.deploy();
+
+    let id = shop.service("app").id;
+    let back = |number| ControlRequest::SteerService {
+        id,
+        steering: Steering::RollBackTo(number),
+    };
+    let refusal = shop.world.request(back(2)).unwrap_err().message;
+    assert!(refusal.contains("--with-secrets"), "{refusal}");
+
+    shop.world.request(back(1)).unwrap();
+    assert_eq!(shop.image("app"), "app:1");
+    assert_eq!(password(&shop, "app"), b"fresh");
+}
+
+#[test]
 fn a_password_that_never_worked_gives_way_to_the_last_good_one() {
     let mut shop = with_password("leaked");
     shop.set_password("fresh");
@@ -118,7 +140,9 @@ fn a_fixed_name_means_the_present_content_of_its_stack() {
     let mut plain = shop.service("site").spec.clone();
     plain.labels.clear();
     shop.world.store.follow_names(&mut plain);
-    assert_eq!(plain.task.container.secrets[0].name, "password.v2");
+    let followed = &plain.task.container.secrets[0];
+    let newest = shop.service("app").spec.task.container.secrets[0].id;
+    assert_eq!((followed.name.as_str(), followed.id), ("password", newest));
 
     deploy_site(&mut shop, "site:2");
     assert_eq!(password(&shop, "site"), b"new");

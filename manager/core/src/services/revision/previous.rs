@@ -48,7 +48,7 @@ fn has_worked(revision: &Revision) -> bool {
 }
 
 /// Returns whether two specs differ in more than their replicas and their logins.
-fn is_other_release(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+pub(crate) fn is_other_release(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     !is_same(&with_login_of(scaled_like(old, new), new), new)
 }
 

@@ -12,7 +12,7 @@ use shoal_proto::time::Timestamp;
 use super::advance::is_at_work;
 use super::difference::{Action, difference};
 use super::leftovers::{leftovers, stale_users};
-use super::restore::restored;
+use super::restore::{restored, vain_rollback};
 use super::{dependencies, history, removal};
 use crate::cluster::lifted;
 use crate::network::allocator;
@@ -232,10 +232,7 @@ impl Begun {
                 old.secrets == new.secrets && old.configs == new.configs
             });
         if is_vain && !lines.is_empty() {
-            return Err(Failure::conflict(format!(
-                "the rollback would change nothing, because {}; --to chooses another revision",
-                lines.join("; ")
-            )));
+            return Err(vain_rollback(&lines));
         }
 
         self.warnings.extend(lines);
