@@ -17,7 +17,7 @@ pub struct JobStatus {
     pub runs: Vec<Run>,
     /// Whether the last creation or update has no run of its own, as with a schedule. Its client must not wait.
     pub is_deferred: bool,
-    /// Whether the job has done its work in the cluster from which it was imported, and has had no run since.
+    /// Whether the job has done its work before its import or its return in a rollback, and has had no run since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_imported: bool,
     pub schedule: ScheduleStatus,

@@ -273,6 +273,12 @@ pub(crate) fn roll_back(
     }
     updated.update_status = Some(status);
     history::record(store, service, left, &mut updated, now);
+    // No run will prove the restored spec of a completed job.
+    if job::has_completed(service)
+        && let Some(restored) = &mut updated.revision
+    {
+        restored.outcome = Outcome::Good;
+    }
     if matches!(rollback, Rollback::AfterFailure(_)) {
         attribute_service(store, &mut updated, MANAGERS, &Note::default(), now);
     }

@@ -153,6 +153,20 @@ fn a_rollback_repeats_no_completed_migration() {
 }
 
 #[test]
+fn a_rollback_brings_a_removed_job_back_without_a_run() {
+    let mut shop = Shop::deployed();
+    shop.omit("migrate");
+    shop.wanted("app").depends_on.clear();
+    shop.file.prune = true;
+    shop.deploy();
+    assert!(!shop.has("migrate"));
+
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(shop.migrations(), 0);
+}
+
+#[test]
 fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
     let mut shop = Shop::deployed();
     shop.set_image("migrate", "crash");

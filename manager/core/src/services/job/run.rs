@@ -68,7 +68,7 @@ fn stays_completed(old: &Service, new: &Service) -> bool {
     has_completed(old) && (is_relabelled || is_going_back(new))
 }
 
-/// Takes back the first run of a new job, because the job has run in another cluster.
+/// Takes back the first run of a new job, because the job has run in another cluster, or before its removal.
 pub(crate) fn mark_imported(service: &mut Service) {
     service.job.runs.clear();
     service.job.is_deferred = true;

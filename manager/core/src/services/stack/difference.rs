@@ -184,6 +184,12 @@ fn create(
         image_since: stack.revision.images_since.min(now),
         ..revision::first(store, ServiceId::generate(ids), spec.clone(), now)
     };
+    // A job that was removed since the restored revision has completed in it.
+    let mut all = stack.revisions();
+    let target = all.find(|one| Some(one.number) == stack.revision.rollback_to);
+    if created.job.is_running() && target.is_some_and(|one| one.has_worked) {
+        job::mark_imported(&mut created);
+    }
     revision::attribute_service(
         store,
         &mut created,
