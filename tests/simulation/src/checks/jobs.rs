@@ -128,6 +128,11 @@ pub(super) fn check_ended(
     service: &Service,
     nodes: &[NodeId],
 ) -> Result<(), String> {
+    // A rollback has brought the job back without a run.
+    if service.job.is_imported {
+        return Ok(());
+    }
+
     let name = &service.spec.name;
     if service.job.is_deferred || service.job.is_running() {
         return Err(format!("job {name} has not ended: {:?}", service.job.run()));

@@ -68,7 +68,7 @@ pub(super) fn pacify(store: &Store, job: &Service) -> Option<ControlRequest> {
         .filter(|task| task.desired_state <= TaskState::Running && job.job.counts(task));
     let mut specs = wanted.map(|task| &task.spec).chain([&job.spec.task]);
     let is_endless = specs.any(|spec| Fate::of(&spec.container.image) != Fate::Completes);
-    (is_endless || job.job.is_deferred).then(|| {
+    (is_endless || job.job.is_deferred && !job.job.is_imported).then(|| {
         update(job, |spec| {
             spec.schedule = Schedule::default();
             spec.job_timeout = None;
