@@ -9,6 +9,16 @@ pub use shoal_model::{EndpointIpamConfig, EndpointSettings};
 
 use super::{Driver, Labels, ObjectMeta, is_default};
 
+/// Shoal's own: the published ports that bypass the firewall of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PortExemption {
+    /// Names such as `80/tcp`.
+    pub ports: Vec<String>,
+    /// The commands that would keep the ports open without the exemption.
+    pub rules: Vec<String>,
+}
+
 /// The members of a network in `/networks` that clients read, in any version of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -37,6 +37,9 @@ pub(super) struct AgentsArgs {
     /// Let only N workers keep the endpoints of their networks; the others receive and drop them
     #[arg(long, value_name = "N")]
     readers: Option<usize>,
+    /// Let the workers report keys for encrypted networks, as real nodes do
+    #[arg(long)]
+    tunnels: bool,
 }
 
 impl AgentsArgs {
@@ -59,6 +62,7 @@ impl AgentsArgs {
             token: swarm.text("JoinTokens.Worker").to_owned(),
             count: self.count as usize,
             readers: self.readers.unwrap_or(usize::MAX),
+            has_tunnels: self.tunnels,
         };
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();

@@ -19,6 +19,7 @@ use shoal_kit::tls::{DialOptions, lazy_channel};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::TaskId;
 use shoal_proto::level::LEVEL;
+use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Availability, Platform, PortConfig, ResourceAmount};
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,8 @@ pub(crate) struct FakeAgentsOptions {
     pub(crate) count: usize,
     /// Number of agents that keep the contents of their networks.
     pub(crate) readers: usize,
+    /// Whether the agents report keys for encrypted networks.
+    pub(crate) has_tunnels: bool,
 }
 
 /// Joins all agents, calls `joined` with the time that the joins took, and runs the agents until
@@ -92,7 +95,7 @@ pub(crate) async fn run(
         };
         let (agent, handle) = Agent::new(
             agent_options,
-            Arc::new(FakeExecutor::new(number, number < options.readers)),
+            Arc::new(FakeExecutor::new(number, &options, &entropy)),
         );
         let remotes = options.remotes.clone();
         let roots = RootFollower {
@@ -119,12 +122,19 @@ struct FakeExecutor {
     hostname: String,
     containers: Containers,
     is_reader: bool,
+    host_network: Option<Arc<HostNetwork>>,
 }
 
 impl FakeExecutor {
-    fn new(number: usize, is_reader: bool) -> Self {
+    fn new(number: usize, options: &FakeAgentsOptions, entropy: &Entropy) -> Self {
+        let host = || HostNetwork {
+            contacted: Some(Vec::new()),
+            tunnel_key: Some(std::array::from_fn(|_| entropy.next_u64().to_le_bytes()[0])),
+            ..HostNetwork::default()
+        };
         Self {
-            is_reader,
+            is_reader: number < options.readers,
+            host_network: options.has_tunnels.then(host).map(Arc::new),
             hostname: format!("fake-{number}"),
             containers: Containers::default(),
         }
@@ -147,6 +157,7 @@ impl Executor for FakeExecutor {
                 ..ResourceAmount::default()
             },
             engine_version: env!("CARGO_PKG_VERSION").to_owned(),
+            host_network: self.host_network.clone(),
             ..NodeDescription::default()
         })
     }

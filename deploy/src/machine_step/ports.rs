@@ -1,7 +1,7 @@
 //! A machine's part in the check of the cluster's ports, which `shoal_doctor::knock` describes.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use clap::Args;
 use futures::future::{join, join_all, pending};
@@ -27,18 +27,30 @@ pub(super) struct Listen {
     /// Address of a manager that the node will join
     #[arg(long)]
     manager: Vec<String>,
-    /// Address to advertise if the daemon could choose none
+    /// Address at which the client has reached this machine
     #[arg(long)]
     guess: Option<IpAddr>,
 }
 
 impl Listen {
+    /// Returns `None` if the address is unknown. The daemon explains that when it founds or joins the cluster.
+    fn address(&self) -> Option<IpAddr> {
+        let given = self.advertise_addr.as_deref().unwrap_or_default();
+        let own = shoal_node::address::foresee(given, &self.manager).ok();
+        let is_private = |addr: IpAddr| matches!(addr, IpAddr::V4(addr) if addr.is_private());
+        let is_public = |text: &String| {
+            text.parse()
+                .is_ok_and(|addr: SocketAddr| !is_private(addr.ip()))
+        };
+        // Behind a gateway, a node advertises the address at which the manager sees it.
+        if given.is_empty() && own.is_some_and(is_private) && self.manager.iter().any(is_public) {
+            return self.guess.filter(|addr| !is_private(*addr));
+        }
+        own.or(self.guess)
+    }
+
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        // The daemon explains the lack of an address when it founds or joins the cluster.
-        let given = self.advertise_addr.unwrap_or_default();
-        let addr = shoal_node::address::foresee(&given, &self.manager)
-            .ok()
-            .or(self.guess);
+        let addr = self.address();
         let any = match addr {
             Some(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),

@@ -383,6 +383,8 @@ pub enum Action {
     SetPriority(u32),
     /// Sends an untracked copy of the packet through `lo`. The copy passes the hooks for output.
     CopyToLoopback,
+    /// Clears the flag "don't fragment" of a whole IPv4 packet.
+    AllowFragments,
     /// Rejects the packet with the ICMP error "port unreachable".
     Reject,
     /// Rejects a TCP connection with a reset. The rule must contain the condition

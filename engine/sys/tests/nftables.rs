@@ -409,17 +409,16 @@ fn the_kernel_reads_both_forms_of_a_copy_alike() {
             vec![Datum::Mark(0x5300_0002)],
         );
         ruleset.set("marks", Set::map(&[Kind::Interface], &[Kind::Mark], [mark]));
-        let actions = [
+        let mut actions = vec![
             Action::ClearMark,
             Action::MarkPacketBy(vec![Field::Input], "marks".to_owned()),
             Action::SetPriority(0x5348_0002),
             Action::CopyToLoopback,
         ];
-        let rules = actions.map(|action| Rule::new([Match::Priority(0x5348_0001)], action));
-        ruleset.chain(
-            "copy",
-            Chain::base(Purpose::Filter, Hook::Input, 0, rules.into()),
-        );
+        actions.extend((version == IpVersion::V4).then_some(Action::AllowFragments));
+        let rule = |action| Rule::new([Match::Priority(0x5348_0001)], action);
+        let rules = Vec::from_iter(actions.into_iter().map(rule));
+        ruleset.chain("copy", Chain::base(Purpose::Filter, Hook::Input, 0, rules));
         ruleset
     });
     let (_, text) = Namespace::create(|| {

@@ -303,7 +303,8 @@ pub(crate) async fn processes_of_a_step_end_together(host: Host) -> Host {
     let (endless, _output) = process("sleep 1000");
     let endless = container.start(endless).await.unwrap();
     drop(container);
-    assert!(endless.wait().await.is_err());
+    // The shim may still report the kill before it ends.
+    assert!(matches!(endless.wait().await, Err(_) | Ok(137)));
     host.until("the step is gone", async || host.cgroup_left().is_empty())
         .await;
     host

@@ -160,10 +160,7 @@ pub fn plan_request(
             final_replicas,
         } => import::service(store, spec, ended, *final_replicas, ids, now),
         ControlRequest::UpdateService {
-            id,
-            version,
-            spec,
-            edit: _,
+            id, version, spec, ..
         } => service::update(store, *id, *version, spec, now),
         ControlRequest::RollbackService { id, version } => {
             service::roll_back(store, *id, *version, now)

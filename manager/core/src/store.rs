@@ -153,6 +153,11 @@ impl Store {
         self.all()
     }
 
+    /// The other nodes as a ring in the order of their ids, which begins after `id`.
+    pub(crate) fn nodes_around(&self, id: NodeId) -> impl DoubleEndedIterator<Item = &Arc<Node>> {
+        self.around::<Node>(id)
+    }
+
     /// The nodes that are recorded as members of the raft group, ordered by id.
     pub fn manager_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.index.managers.iter().filter_map(|id| self.node(*id))

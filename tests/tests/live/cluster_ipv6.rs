@@ -30,7 +30,7 @@ fn await_tasks(lab: &Lab, target: &str, count: usize) -> anyhow::Result<()> {
 
 #[test]
 fn an_overlay_network_has_several_subnets_and_both_families() -> anyhow::Result<()> {
-    let lab = Lab::up("dual", 1, 1)?;
+    let lab = Lab::up("dual", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
     let subnets = "--subnet 10.81.0.0/29 --subnet 10.82.0.0/28 --subnet fd81::/64";
     lab.ok(
@@ -147,6 +147,19 @@ fn nodes_with_only_ipv6_form_a_cluster_and_name_a_node_of_the_other_family() -> 
         "w2",
         &format!("swarm join --data-path-addr eth0 --token {token} [fd66::1]:2377"),
     )?;
+    // The tunnel learns the address from which a peer's packets come, so only plain networks need one family.
+    until(
+        30,
+        "the mesh leads to the tasks of the other family",
+        || {
+            let url = format!("http://{}:8080/", lab.address("w2")?);
+            let pages = (0..3).map(|_| fetch(&lab, "w2", &url));
+            let pages: BTreeSet<_> = pages.collect::<Result<_, _>>()?;
+            ensure!(pages.len() == 3, "{pages:?}");
+            Ok(())
+        },
+    )?;
+    let lab = lab.in_clear()?;
     until(40, "node ls names the mixed families", || {
         let table = lab.own_cli("m1", "node ls")?.ok()?;
         ensure!(

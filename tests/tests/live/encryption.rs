@@ -186,7 +186,7 @@ fn connections_stay_secret_through_restarts_rotations_and_switches() -> anyhow::
 
 #[test]
 fn a_new_cluster_encrypts_and_a_closed_port_refuses_the_switch() -> anyhow::Result<()> {
-    let lab = Lab::up("trial", 1, 1)?;
+    let lab = Lab::up("tunnel-trial", 1, 1)?;
     let is_encrypted = |lab: &Lab| {
         let described = lab.ok("m1", "network inspect ingress");
         described.map(|text| text.contains("\"encrypted\""))

@@ -346,6 +346,39 @@ fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -
 }
 
 #[test]
+fn input_rules_judge_datagrams_of_every_size() -> anyhow::Result<()> {
+    let lab = Lab::up("mesh-input", 1, 1)?;
+    lab.load_image(&["m1"])?;
+    let options = "-p 514:514/udp -p 515:514/udp --constraint node.role==manager";
+    lab.service("m1", "log", options, &["sleep", "1000"])?;
+    converged(&lab, "m1", "log", "1/1")?;
+    shell(
+        &lab,
+        "m1",
+        "iptables -w -A INPUT -p udp --dport 515 -j DROP",
+    )?;
+    // Like many appliances, this sender lets routers fragment its datagrams.
+    shell(&lab, "w1", "echo 1 >/proc/sys/net/ipv4/ip_no_pmtu_disc")?;
+
+    let task = lab.container_network("m1", &lab.ok("m1", "ps -q -f name=log")?)?;
+    let server = task.enter(|| UdpSocket::bind("0.0.0.0:514"))??;
+    server.set_read_timeout(Some(Duration::from_millis(500)))?;
+    let other = Namespace::open(format!("/proc/{}/ns/net", lab.daemon("w1")?).as_ref())?;
+    let host = lab.address("m1")?;
+    for size in [100, 1470, 5000] {
+        until(20, "only the admitted datagram arrives", || {
+            let client = other.enter(|| UdpSocket::bind("0.0.0.0:0"))??;
+            client.send_to(b"refused", (host.as_str(), 515))?;
+            client.send_to(&vec![0; size], (host.as_str(), 514))?;
+            let length = server.recv(&mut [0; 8192])?;
+            ensure!(length == size, "{length} bytes instead of {size}");
+            Ok(())
+        })?;
+    }
+    lab.down()
+}
+
+#[test]
 fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyhow::Result<()> {
     let lab = Lab::up("mesh-ended", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_api_types::PortExemption;
 use shoal_proto::error::Failure;
 use shoal_proto::spec::Protocol;
 
@@ -14,10 +15,10 @@ pub(super) async fn show_exemption(context: Arc<Context>, _request: Request) -> 
     let networks = context.engine.networks();
     let ports = networks.controller().exemption().into_iter();
     let names = ports.map(|(protocol, port)| format!("{port}/{}", protocol.into_str()));
-    json(&serde_json::json!({
-        "Ports": Vec::from_iter(names),
-        "Rules": networks.controller().exemption_rules(),
-    }))
+    json(&PortExemption {
+        ports: names.collect(),
+        rules: networks.controller().exemption_rules(),
+    })
 }
 
 /// Each parameter `port` names a further exempt port.

@@ -15,7 +15,6 @@
 //! - The copy passes the host's output rules. These accept `lo` even where they refuse everything else.
 //! - A host without a firewall takes the detour, too, so that a new firewall applies at once.
 //! - A packet whose link has no filter goes on from step 1 to the companion's listener.
-//! - The kernel forbids to fragment an IPv4 copy. A first datagram that exceeds the container's MTU gets an ICMP error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ use shoal_proto::spec::Protocol;
 
 use super::host::{HostRules, SERVICE, SERVICE_KIND, unforwardable};
 use super::mesh::{MeshBalancers, SERVED_PORTS};
-use super::{discard, jump, names, service_key};
+use super::{discard, jump, names, protocol_number, service_key};
 
 /// Priority of a packet that the input rules have yet to judge.
 const HELD: u32 = 0x5348_0001;
@@ -159,11 +158,16 @@ impl Detour {
             value: TAG,
             mask: TAG_MASK,
         };
-        let returned = vec![
+        let mut returned = vec![
             // The link has lost its filter. The client repeats its packet, and the next comparison repairs the filter.
             discard([Match::Interface(Field::Input, "lo".to_owned())]),
             Rule::new([is_tagged], Action::ClearMark),
         ];
+        if ruleset.version == IpVersion::V4 {
+            // The kernel forbids to fragment a copy. A sender whose datagrams exceed the container's MTU would lose all.
+            let is_udp = Match::Protocol(protocol_number(Protocol::Udp));
+            returned.push(Rule::new([is_udp], Action::AllowFragments));
+        }
         ruleset.chain("returned", Chain::regular(returned));
 
         // A kernel that cannot copy would refuse the whole table.

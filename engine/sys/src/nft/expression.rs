@@ -65,6 +65,8 @@ pub(super) enum Expression {
     Masquerade,
     /// Sends a copy to the address in register 1, through the link in register 2.
     Duplicate,
+    /// Writes register 1 to the flags and the fragment offset of IPv4, and corrects the header's checksum.
+    SetFragment,
     Number {
         modulus: u32,
     },
@@ -508,6 +510,13 @@ impl Action {
             Self::ClearMark => set_meta(META_MARK, 0, out),
             Self::SetPriority(number) => set_meta(META_PRIORITY, *number, out),
             Self::CopyToLoopback => copy_to_loopback(version, out),
+            Self::AllowFragments => {
+                let data = vec![0; 2];
+                out.extend([
+                    Expression::Data { register: 1, data },
+                    Expression::SetFragment,
+                ]);
+            }
             Self::Reject => out.push(Expression::Reject { reset: false }),
             Self::Reset => out.push(Expression::Reject { reset: true }),
         }

@@ -260,6 +260,7 @@ impl Display for In<'_, Action> {
             Action::ClearMark => f.write_str("meta mark set 0x00000000"),
             Action::SetPriority(number) => write!(f, "meta priority set {number:#010x}"),
             Action::CopyToLoopback => write!(f, "dup to {} device \"lo\"", version.loopback()),
+            Action::AllowFragments => f.write_str("ip frag-off set 0"),
             Action::Reject => f.write_str("reject"),
             Action::Reset => f.write_str("reject with tcp reset"),
         }

@@ -372,7 +372,7 @@ impl Expression {
     fn name(&self) -> &'static str {
         match self {
             Self::Meta { .. } | Self::SetMeta { .. } => "meta",
-            Self::Payload { .. } => "payload",
+            Self::Payload { .. } | Self::SetFragment => "payload",
             Self::Connection { .. } | Self::SetConnection { .. } => "ct",
             Self::AddressType { .. } => "fib",
             Self::Mask { .. } => "bitwise",
@@ -452,6 +452,8 @@ impl Expression {
             }
             Self::Masquerade => {}
             Self::Duplicate => numbers(&[(1, 1), (2, 2)]),
+            // Two bytes at offset 6 of the network header, whose checksum is at offset 10.
+            Self::SetFragment => numbers(&[(5, 1), (2, 1), (3, 6), (4, 2), (6, 1), (7, 10)]),
             Self::Number { modulus } => numbers(&[(1, 1), (2, *modulus), (3, 0), (4, 0)]),
             Self::Reject { reset } => {
                 numbers(&[(1, u32::from(*reset))]);

@@ -12,7 +12,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::extension::BOOT_ALONE;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::network::route::parse_routes;
-use shoal_proto::object::alone::{Obstacle, Restraint};
+use shoal_proto::object::alone::Restraint;
 use shoal_proto::object::rollout::Outcome;
 use shoal_proto::object::{Cluster, StandbyCopy, TaskState, Volume};
 use shoal_proto::spec::{

@@ -4,6 +4,7 @@
 //! A table holds [`Object`]s, not the type of its kind, because the compiler would copy the code of the map for each
 //! type. Two kinds leave their tables empty: there is only one cluster, and a million tasks need smaller entries.
 
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -26,6 +27,14 @@ impl Store {
     pub(super) fn all<T: Kind>(&self) -> impl ExactSizeIterator<Item = &Arc<T>> {
         let objects = self.tables[T::ROW].values();
         objects.map(|object| T::of(object).expect("an object of the table's kind"))
+    }
+
+    /// The other objects of a kind in the order of their ids, beginning after `id` and ending before it.
+    pub(super) fn around<T: Kind>(&self, id: T::Id) -> impl DoubleEndedIterator<Item = &Arc<T>> {
+        let table = &self.tables[T::ROW];
+        let later = table.range((Excluded(id.bits()), Unbounded));
+        let objects = later.chain(table.range(..id.bits()));
+        objects.filter_map(|(_, object)| T::of(object))
     }
 
     pub fn get(&self, key: ObjectKey) -> Option<Object> {

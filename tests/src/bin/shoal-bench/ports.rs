@@ -1,4 +1,4 @@
-//! Benchmark of a published port for clients at 127.0.0.1.
+//! Benchmark of a published port for clients at 127.0.0.1, and for other hosts behind a firewall.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -11,6 +11,10 @@ use shoal_tests::wait::now;
 use crate::figures::{median, row, seconds};
 
 const RELAYED: &str = "127.0.0.1:8080";
+const FIREWALL: &str = "iptables -w -A INPUT -i lo -j ACCEPT
+    iptables -w -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+    iptables -w -A INPUT -p tcp --dport 8080 -j ACCEPT
+    iptables -w -P INPUT DROP";
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Name of a load, and its numbers of connections, of requests on each, and of bytes in each answer.
@@ -44,7 +48,51 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         println!("{:<44} {floor:>9.3} s", "  without a relay");
     }
     lab.down()?;
-    peer.down()
+    peer.down()?;
+    behind_firewall()
+}
+
+/// Compares a port that input rules admit with one that bypasses them, in the release of `SHOAL_RELEASED` if that is set.
+fn behind_firewall() -> anyhow::Result<()> {
+    let bypass = match std::env::var("SHOAL_RELEASED") {
+        Ok(program) => format!("--program={program}"),
+        Err(_) => "--daemon-argument=--ports-bypass-firewall".to_owned(),
+    };
+    let labs = [
+        Lab::up_with("bench-ports", 1, 1, &["--no-cluster"])?,
+        Lab::up_with("peer-ports", 1, 1, &["--no-cluster", &bypass])?,
+    ];
+    let mut sides = Vec::new();
+    for lab in &labs {
+        lab.on("m1", &["sh", "-ec", FIREWALL])?.ok()?;
+        publish(lab)?;
+        sides.push((
+            namespace(lab, "w1")?,
+            format!("{}:8080", lab.address("m1")?),
+        ));
+    }
+
+    println!("from another host, through a firewall");
+    for load in LOADS {
+        let mut times = [const { Vec::new() }; 2];
+        for _ in 0..11 {
+            for ((client, address), times) in sides.iter().zip(&mut times) {
+                times.push(client.enter(|| time(address, load))??);
+            }
+        }
+        let [judged, bypassing] = times.map(median);
+        let ratio = bypassing / judged;
+        println!(
+            "{:<44} {judged:>9.3} s    bypass {bypassing:>9.3} s   ratio {ratio:>6.2}x",
+            load.0
+        );
+    }
+    labs.into_iter().try_for_each(Lab::down)
+}
+
+fn namespace(lab: &Lab, host: &str) -> anyhow::Result<Namespace> {
+    let path = format!("/proc/{}/ns/net", lab.daemon(host)?);
+    Ok(Namespace::open(path.as_ref())?)
 }
 
 /// Serves the published port of a new container from a thread of this process. Returns the host's namespace.
@@ -60,8 +108,7 @@ fn publish(lab: &Lab) -> anyhow::Result<Namespace> {
             let _closed = answer(stream, &block);
         }
     });
-    let host = format!("/proc/{}/ns/net", lab.daemon("m1")?);
-    Ok(Namespace::open(host.as_ref())?)
+    namespace(lab, "m1")
 }
 
 /// Answers each request with the number of bytes that it names.

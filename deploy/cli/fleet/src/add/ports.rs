@@ -237,7 +237,7 @@ impl<'a> Listener<'a> {
         if action != Action::Join(Role::Worker) {
             options.push(format!("--tcp={}", addresses.port));
         }
-        if action == Action::Found && addresses.advertise_addr.is_empty() {
+        if addresses.advertise_addr.is_empty() {
             let arrival = candidate
                 .shell
                 .master

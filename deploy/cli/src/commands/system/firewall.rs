@@ -1,8 +1,8 @@
 //! The `system obey-firewall` command.
 
 use clap::Args;
+use shoal_api_types::PortExemption;
 use shoal_cli_client::context::Context;
-use shoal_cli_client::look::Look as _;
 use shoal_render::output;
 
 const PATH: &str = "/shoal/v1/ports/exemption";
@@ -19,8 +19,8 @@ pub(super) struct ObeyFirewallArgs {
 
 impl ObeyFirewallArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let exemption = context.client.fetch(PATH).await?;
-        let ports = exemption.texts("Ports").join(", ");
+        let PortExemption { ports, rules } = context.client.get(PATH).decode().await?;
+        let ports = ports.join(", ");
         if ports.is_empty() {
             return output::line("No published port is exempt from the firewall.");
         }
@@ -35,7 +35,6 @@ impl ObeyFirewallArgs {
             ))?;
         }
 
-        let rules = exemption.texts("Rules");
         if rules.is_empty() {
             return Ok(());
         }

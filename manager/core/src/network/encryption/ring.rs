@@ -29,9 +29,15 @@ pub(crate) fn takes_part(node: &Node) -> bool {
 
 /// Returns the record of one node; `None` if the node needs none.
 pub(crate) fn record(store: &Store, id: NodeId) -> Option<AssignmentItem> {
-    // A ring takes time for each node of the cluster.
-    store.node(id).filter(|node| takes_part(node))?;
-    Ring::of(store).record(id)
+    let state = coverage(store);
+    let node = store.node(id);
+    let node = node.filter(|node| state.needs_tunnels() && takes_part(node))?;
+    Some(AssignmentItem::Tunnel(Arc::new(TunnelRecord {
+        spec: settings(store).tunnel,
+        end: node.tunnel,
+        neighbours: neighbours(store, id),
+        is_trial: state == Coverage::Trial,
+    })))
 }
 
 /// Returns the records that differ between two versions of the store, in which the `touched` nodes have changed.
@@ -47,64 +53,28 @@ pub(crate) fn changed(
         false => new.nodes().map(|node| node.id).collect(),
     };
     nodes.retain(|id| is_part(old, *id) || is_part(new, *id));
-    if nodes.is_empty() {
-        return Vec::new();
-    }
-
-    let before = Ring::of(old);
-    let after = Ring::of(new);
     for id in nodes.clone() {
-        nodes.extend(before.neighbours(id).into_keys());
-        nodes.extend(after.neighbours(id).into_keys());
+        nodes.extend(neighbours(old, id).into_keys());
+        nodes.extend(neighbours(new, id).into_keys());
     }
 
-    let records = nodes.into_iter().map(|id| (id, after.record(id)));
+    let records = nodes.into_iter().map(|id| (id, record(new, id)));
     records
-        .filter(|(id, record)| *record != before.record(*id))
+        .filter(|(id, changed)| *changed != record(old, *id))
         .collect()
 }
 
-pub(super) struct Ring<'a> {
-    store: &'a Store,
-    /// The nodes that have an end of the tunnel, ordered by id.
-    members: Vec<(NodeId, Neighbour)>,
-}
-
-impl<'a> Ring<'a> {
-    pub(super) fn of(store: &'a Store) -> Self {
-        let is_needed = coverage(store).needs_tunnels();
-        let nodes = store.nodes().take_while(|_| is_needed);
-        let mut members = Vec::from_iter(nodes.filter_map(|node| member(node)));
-        members.sort_unstable_by_key(|(id, _)| *id);
-        Self { store, members }
-    }
-
-    pub(super) fn neighbours(&self, id: NodeId) -> BTreeMap<NodeId, Neighbour> {
-        let Ok(own) = self.members.binary_search_by_key(&id, |(id, _)| *id) else {
-            return BTreeMap::new();
-        };
-
-        let count = self.members.len();
-        let reach = match coverage(self.store) {
-            Coverage::Trial => TRIAL_REACH,
-            _ => REACH,
-        };
-        let steps = 1..=reach.min(count - 1);
-        let places = steps.flat_map(|step| [own + step, own + count - step]);
-        places.map(|at| self.members[at % count]).collect()
-    }
-
-    fn record(&self, id: NodeId) -> Option<AssignmentItem> {
-        let state = coverage(self.store);
-        let node = self.store.node(id);
-        let node = node.filter(|node| state.needs_tunnels() && takes_part(node))?;
-        Some(AssignmentItem::Tunnel(Arc::new(TunnelRecord {
-            spec: settings(self.store).tunnel,
-            end: node.tunnel,
-            neighbours: self.neighbours(id),
-            is_trial: state == Coverage::Trial,
-        })))
-    }
+/// Only nodes with an end of the tunnel have neighbours, and are neighbours.
+pub(super) fn neighbours(store: &Store, id: NodeId) -> BTreeMap<NodeId, Neighbour> {
+    let reach = match coverage(store) {
+        _ if store.node(id).and_then(|node| member(node)).is_none() => 0,
+        Coverage::Chosen | Coverage::Wanted => 0,
+        Coverage::Trial => TRIAL_REACH,
+        Coverage::All => REACH,
+    };
+    let others = || store.nodes_around(id).filter_map(|node| member(node));
+    let earlier = others().rev().take(reach);
+    others().take(reach).chain(earlier).collect()
 }
 
 fn member(node: &Node) -> Option<(NodeId, Neighbour)> {

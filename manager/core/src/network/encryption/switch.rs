@@ -10,7 +10,7 @@ use shoal_proto::network::subnets::SMALLEST_IPV6_MTU;
 use shoal_proto::object::host_network::{ETHERNET_MTU, overlay_overhead};
 use shoal_proto::object::{Cluster, Network, Node};
 
-use super::ring::{Ring, takes_part};
+use super::ring::{neighbours, takes_part};
 use super::{check_port, coverage, is_encrypted, settings};
 use crate::network::hosts::{answers_probes, data_address, report};
 use crate::store::Store;
@@ -28,7 +28,7 @@ pub(crate) fn advance(draft: &mut Draft<'_>) {
     // An open tunnel would take the port from the service that publishes it.
     let next = if taken_port(store).is_some() {
         Coverage::Wanted
-    } else if present == Coverage::Trial && has_passed(store) && unfit_member(store).is_none() {
+    } else if present == Coverage::Trial && unfit_member(store).is_none() && has_passed(store) {
         Coverage::All
     } else {
         Coverage::Trial
@@ -60,11 +60,10 @@ fn taken_port(store: &Store) -> Option<String> {
 
 fn has_passed(store: &Store) -> bool {
     let port = settings(store).tunnel.port;
-    let ring = Ring::of(store);
     store.nodes().all(|node| {
         let passed = report(node).and_then(|host| host.passed_trial.as_ref());
         passed.is_some_and(|passed| {
-            let mut needed = ring.neighbours(node.id).into_keys();
+            let mut needed = neighbours(store, node.id).into_keys();
             passed.port == port
                 && takes_part(node)
                 && node.tunnel.is_some()

@@ -56,7 +56,8 @@ impl Plane {
 
     /// Starts agents of which only ten read the contents of their networks, because all share two cores.
     pub(super) async fn join_for_networks(&mut self, count: u64) -> anyhow::Result<f64> {
-        self.join_with(count, &["--readers", "10"]).await
+        self.join_with(count, &["--readers", "10", "--tunnels"])
+            .await
     }
 
     async fn join_with(&mut self, count: u64, flags: &[&str]) -> anyhow::Result<f64> {
