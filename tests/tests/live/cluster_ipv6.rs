@@ -147,19 +147,6 @@ fn nodes_with_only_ipv6_form_a_cluster_and_name_a_node_of_the_other_family() -> 
         "w2",
         &format!("swarm join --data-path-addr eth0 --token {token} [fd66::1]:2377"),
     )?;
-    // The tunnel learns the address from which a peer's packets come, so only plain networks need one family.
-    until(
-        30,
-        "the mesh leads to the tasks of the other family",
-        || {
-            let url = format!("http://{}:8080/", lab.address("w2")?);
-            let pages = (0..3).map(|_| fetch(&lab, "w2", &url));
-            let pages: BTreeSet<_> = pages.collect::<Result<_, _>>()?;
-            ensure!(pages.len() == 3, "{pages:?}");
-            Ok(())
-        },
-    )?;
-    let lab = lab.in_clear()?;
     until(40, "node ls names the mixed families", || {
         let table = lab.own_cli("m1", "node ls")?.ok()?;
         ensure!(

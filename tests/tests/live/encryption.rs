@@ -193,15 +193,11 @@ fn a_new_cluster_encrypts_and_a_closed_port_refuses_the_switch() -> anyhow::Resu
     };
     ensure!(is_encrypted(&lab)?);
 
-    // No network spans both nodes.
-    shell(&lab, "w1", "iptables -A INPUT -p udp --dport 7946 -j DROP")?;
-    await_problems(
-        &lab,
-        &["w1 is blocked: allow UDP port 7946", "m1 is blocked"],
-    )?;
-
+    // Like ufw, this firewall admits answers, and thus the probes of neighbours. No network spans both nodes.
     let lab = lab.in_clear()?;
-    await_problems(&lab, &[])?;
+    let closed = "iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT
+        iptables -A INPUT -p udp --dport 7946 -j DROP";
+    shell(&lab, "w1", closed)?;
     let refusal = lab.own_cli("m1", "swarm update --encrypt-networks")?.err;
     ensure!(refusal.contains("allow UDP port 7946"), "{refusal}");
     ensure!(!is_encrypted(&lab)?);
@@ -212,6 +208,22 @@ fn a_new_cluster_encrypts_and_a_closed_port_refuses_the_switch() -> anyhow::Resu
         Ok(())
     })?;
     ensure!(is_encrypted(&lab)?);
+
+    // The doctor's cure is for the node that has joined with its port closed.
+    lab.ok("w1", "swarm leave")?;
+    lab.ok("m1", "node rm --force w1")?;
+    shell(&lab, "w1", closed)?;
+    let token = lab.ok("m1", "swarm join-token -q worker")?;
+    let manager = lab.address("m1")?;
+    lab.ok("w1", &format!("swarm join --token {token} {manager}"))?;
+    until(60, "the doctor names the port", || {
+        let report = lab.own_cli("m1", "doctor --no-trunc")?.out;
+        ensure!(
+            report.contains("node w1: UDP port 7946 from m1"),
+            "{report}"
+        );
+        Ok(())
+    })?;
     lab.down()
 }
 

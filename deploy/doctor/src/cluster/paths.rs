@@ -77,6 +77,11 @@ fn check_ports(cluster: &Cluster, faults: &[Fault<'_>]) -> Vec<Finding> {
         if fault.kind == PathFault::Blocked && source.is_ipv4() == addr.is_ipv4() {
             let paths = blocked.entry(owner.name.as_str()).or_default();
             paths.add(Protocol::Udp, fault.port, &sender.name);
+            if fault.port != cluster.data_path_port {
+                // Only its own node notices that a stateful firewall closes the tunnel's port.
+                let paths = blocked.entry(sender.name.as_str()).or_default();
+                paths.add(Protocol::Udp, fault.port, &owner.name);
+            }
         }
     }
 

@@ -356,10 +356,17 @@ fn one_cure_opens_all_ports_of_the_cluster_for_the_nodes_alone() {
         cluster.network(1).faulty_paths = blocked.clone();
         cluster.network(3).faulty_tunnels = blocked.clone();
     });
-    assert_only(&found, "port-blocked", &cure);
+    assert!(
+        found.iter().all(|one| one.cure.contains(&cure)),
+        "{found:?}"
+    );
+    let paths = found.iter().map(|one| (&*one.object.name, &*one.detail));
     assert_eq!(
-        found[0].detail,
-        "UDP port 4789 from n1; UDP port 7946 from n3"
+        Vec::from_iter(paths),
+        [
+            ("n2", "UDP port 4789 from n1; UDP port 7946 from n3"),
+            ("n3", "UDP port 7946 from n2")
+        ]
     );
 
     let found = after(|cluster| {

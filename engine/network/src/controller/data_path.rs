@@ -12,6 +12,7 @@
 //!   move no tasks.
 
 mod findings;
+mod knocks;
 mod packet;
 mod sockets;
 mod trial;
@@ -32,6 +33,7 @@ use crate::overlay::plan::{network_mtu, node_address};
 use crate::state::core::Core;
 use crate::types::ClusterNetworkState;
 use findings::Findings;
+use knocks::Knocks;
 use packet::Message;
 use sockets::{Receiver, Sender};
 use trial::Trial;
@@ -87,6 +89,7 @@ pub struct PathProbes {
     receiver: Option<(Path, Receiver)>,
     findings: Findings,
     trial: Trial,
+    knocks: Knocks,
     /// The blocked nodes that the engine was last told to avoid; `None` before the first round.
     avoided: Option<BTreeSet<NodeId>>,
 }
@@ -99,18 +102,20 @@ impl PathProbes {
             receiver: None,
             findings: Findings::default(),
             trial: Trial::default(),
+            knocks: Knocks::default(),
             avoided: None,
         }
     }
 
     /// Returns the faults that have lasted for several rounds.
     pub fn faults(&self) -> BTreeMap<NodeId, PathFault> {
-        self.findings.faults()
+        let closed = self.knocks.blocked().map(|id| (id, PathFault::Blocked));
+        closed.chain(self.findings.faults()).collect()
     }
 
-    /// Returns `None` unless all neighbours have answered their last probe of a trial.
+    /// Returns `None` unless all neighbours have knocked, and answered their last probe of a trial.
     pub fn passed_trial(&self) -> Option<PassedTrial> {
-        self.trial.passed()
+        self.trial.passed().filter(|_| self.knocks.have_arrived())
     }
 
     /// Answers the probes of other nodes for the time `length`. With `asks`, also probes some of them.
@@ -124,7 +129,8 @@ impl PathProbes {
     }
 
     async fn avoid_blocked(&mut self) -> Result<(), Failure> {
-        let mut faults = self.faults();
+        // A path on which only the knocks are missing still carries traffic.
+        let mut faults = self.findings.faults();
         faults.retain(|_, fault| *fault == PathFault::Blocked);
         let blocked = BTreeSet::from_iter(faults.into_keys());
         if self.avoided.as_ref() == Some(&blocked) {
@@ -144,6 +150,7 @@ impl PathProbes {
             self.receiver = None;
             self.findings = Findings::default();
             self.trial = Trial::default();
+            self.knocks = Knocks::default();
             return Ok(());
         };
         let path = round.path;
@@ -158,6 +165,10 @@ impl PathProbes {
 
         self.trial.aim_at(round.trial.clone());
         let before = self.faults();
+        if asks && is_encrypted {
+            let knocks = std::mem::take(&mut self.knocks);
+            self.knocks = self.networks.run(|core| knocks.round(core)).await?;
+        }
         let mut probed = round.peers.clone();
         probed.retain(|_, peer| peer.is_probed);
         let due = match asks {

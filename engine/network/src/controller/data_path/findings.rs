@@ -13,7 +13,7 @@ const TURNS: usize = 4;
 /// Largest number of failing peers that are probed in every round. Further ones are not reported.
 const FAILING_LIMIT: usize = 8;
 /// Number of failed rounds in a row that make a fault. The managers notice a lost node in less time.
-const ROUNDS: u32 = 8;
+pub(super) const ROUNDS: u32 = 8;
 /// Usual MTUs of clouds and tunnels in bytes.
 const USUAL_MTUS: [u32; 14] = [
     1000, 1200, 1280, 1300, 1350, 1380, 1400, 1420, 1440, 1450, 1460, 1480, 1492, 1500,
