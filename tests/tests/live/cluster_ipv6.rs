@@ -30,7 +30,7 @@ fn await_tasks(lab: &Lab, target: &str, count: usize) -> anyhow::Result<()> {
 
 #[test]
 fn an_overlay_network_has_several_subnets_and_both_families() -> anyhow::Result<()> {
-    let lab = Lab::up("dual", 1, 1)?;
+    let lab = Lab::up("dual", 1, 1)?.in_clear()?;
     lab.load_image(&["m1", "w1"])?;
     let subnets = "--subnet 10.81.0.0/29 --subnet 10.82.0.0/28 --subnet fd81::/64";
     lab.ok(
