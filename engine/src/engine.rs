@@ -236,13 +236,7 @@ impl Engine {
             let kept = shoal_build::cache::kept_layers(&options.data_root.join("build"))?;
             let images = ImageStore::open_keeping(image_options, &kept)?;
             let entropy = Entropy::from_system();
-            let volumes = VolumeStore::open(VolumeStoreOptions {
-                root: options.data_root.join("volumes"),
-                clock: Arc::clone(&options.clock),
-                entropy: entropy.clone(),
-                owner: options.remap.as_ref().map_or((0, 0), IdMap::root),
-                plugin_folders: options.plugin_folders.clone(),
-            })?;
+            let volumes = VolumeStore::open(volume_options(&options, &entropy))?;
             if let Some(map) = &options.remap {
                 prepare_remap(&options.data_root, &images.snapshots(), map)?;
                 images
@@ -585,6 +579,16 @@ fn cannot_map(data_root: &std::path::Path, need: MappingNeed, error: &std::io::E
         ),
     };
     failed(&what, error)
+}
+
+fn volume_options(options: &EngineOptions, entropy: &Entropy) -> VolumeStoreOptions {
+    VolumeStoreOptions {
+        root: options.data_root.join("volumes"),
+        clock: Arc::clone(&options.clock),
+        entropy: entropy.clone(),
+        owner: options.remap.as_ref().map_or((0, 0), IdMap::root),
+        plugin_folders: options.plugin_folders.clone(),
+    }
 }
 
 /// Copies the warnings of shims to the log, and saves unsaved containers, until the engine stops.

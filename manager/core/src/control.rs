@@ -144,6 +144,7 @@ impl Reply {
 ///
 /// New ids, tokens and keys come from `ids`, which therefore must be unpredictable in a real
 /// cluster.
+#[expect(clippy::too_many_lines, reason = "one arm for each request")]
 pub fn plan_request(
     store: &Store,
     request: &ControlRequest,

@@ -118,7 +118,7 @@ async fn an_end_is_final_unless_the_restart_policy_would_replace_the_task() {
         ),
     ];
     for (bench, code) in final_ends {
-        let status = bench.end(exit(code), 600).await.expect("a status");
+        let status = bench.end(exit(code), 60).await.expect("a status");
         assert!(status.state.is_terminal(), "{status:?}");
         assert_eq!(*bench.engine.restarts.lock(), 0);
     }

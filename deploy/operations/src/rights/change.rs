@@ -95,19 +95,10 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
         }
         Request::RollbackService { id, version: _ } => {
             let id = *id;
-            let (scope, present) = deployer.service(id)?;
-            if let Some(target) =
-                revision::default_target(deployer.store, present, SystemClock.now())
-            {
-                let steering = Steering::RollBackTo(target.revision.number);
+            if let Some(steering) = roll_back(deployer, id)? {
                 *request = Request::SteerService { id, steering };
-                return service(scope, &target.spec, Some(&present.spec), None);
             }
-
-            let previous = present.previous_spec.as_deref();
-            previous.map_or(Ok(()), |spec| {
-                service(scope, spec, Some(&present.spec), None)
-            })
+            Ok(())
         }
         Request::SteerService { id, steering } => steer(deployer, *id, steering),
         Request::RunJob { id, replace: _ }
@@ -218,6 +209,17 @@ fn check_present(scope: Scope<'_>, present: &ServiceSpec) -> Verdict {
     check_task(scope, &present.name, &present.task, None).map_err(|refusal| {
         refusal.about("the service has access beyond its stack, so a deployer can only remove it")
     })
+}
+
+/// Returns the steering that names the checked revision; `None` if the rollback leads to the previous spec.
+fn roll_back(deployer: Deployer<'_>, id: ServiceId) -> Result<Option<Steering>, Refusal> {
+    let (scope, present) = deployer.service(id)?;
+    let target = revision::default_target(deployer.store, present, SystemClock.now());
+    let spec = target.map(|former| &former.spec);
+    if let Some(spec) = spec.or(present.previous_spec.as_deref()) {
+        service(scope, spec, Some(&present.spec), None)?;
+    }
+    Ok(target.map(|former| Steering::RollBackTo(former.revision.number)))
 }
 
 fn steer(deployer: Deployer<'_>, id: ServiceId, steering: &mut Steering) -> Verdict {

@@ -1,8 +1,8 @@
 //! The `service rollback` command.
 
 use clap::Args;
+use shoal_api_types::Accepted;
 use shoal_cli_client::context::Context;
-use shoal_cli_client::look;
 use shoal_render::output;
 
 use super::steer::path;
@@ -38,7 +38,9 @@ impl RollbackArgs {
             let request = request
                 .query("to", revision)
                 .query_some("message", self.message.message);
-            output::warnings(&look::warnings(&request.json().await?));
+            // An answer without warnings is empty.
+            let answer: Option<Accepted> = serde_json::from_value(request.json().await?)?;
+            output::warnings(&answer.unwrap_or_default().warnings);
         } else {
             let options = UpdateOptions {
                 rollback: true,
