@@ -133,14 +133,17 @@ fn a_slot_leaves_a_lost_node_after_two_minutes_and_can_return_to_its_data() {
 
 #[test]
 fn data_that_a_returning_node_reports_late_is_a_problem() {
-    let mut site = Site::plain(|_| {});
-    let old = site.world.running(site.db).remove(0);
-    site.world.cut_off([1]);
-    assert_eq!(site.after(60), "n2");
-    site.world.back(1);
-    site.write(&old, 1, TaskState::Shutdown);
-    assert_eq!(site.after(10), "n2");
-    assert!(site.troubles().contains("has started without its data"));
+    for clock_error_s in [0, 600] {
+        let mut site = Site::plain(|_| {});
+        let old = site.world.running(site.db).remove(0);
+        site.world.now.0 -= clock_error_s * 1_000_000_000;
+        site.world.cut_off([1]);
+        assert_eq!(site.after(60), "n2");
+        site.world.back(1);
+        site.write(&old, 1, TaskState::Shutdown);
+        assert_eq!(site.after(10), "n2");
+        assert!(site.troubles().contains("has started without its data"));
+    }
 }
 
 #[test]

@@ -270,8 +270,11 @@ impl Store {
     fn is_superseded(&self, task: &Task, volume: &Volume) -> bool {
         let is_heir = |other: &Arc<Task>| {
             let has_it = other.node_id == task.node_id && self.has_found(other, volume);
+            // A former leader's clock may have been ahead.
+            let is_later = other.meta.created_at > task.meta.created_at
+                || other.is_runnable() && !task.is_runnable();
             other.slot == task.slot
-                && other.meta.created_at > task.meta.created_at
+                && is_later
                 && has_run(other)
                 && (other.is_alive() || !task.is_runnable())
                 && !has_it
