@@ -613,13 +613,8 @@ async fn listen(
         if !updates.is_empty() {
             number += 1;
             let batch = wire::StatusBatch { number, updates };
-            if sender
-                .send(to_manager(ToManager::Statuses(batch)))
-                .await
-                .is_err()
-            {
-                break;
-            }
+            // If the session has ended, the stream still has the reason.
+            drop(sender.send(to_manager(ToManager::Statuses(batch))).await);
         }
 
         notify.send_modify(|count| *count += 1);

@@ -72,16 +72,16 @@ fn a_killed_daemon_keeps_acknowledged_containers_and_leaves_no_remains() -> anyh
                 }
             });
         }
-        let killed = kill_again_and_again(&lab, kills);
+        // On a slow machine, no container lives through its steps between two kills.
+        let first_life = until(60, "a container is removed", || {
+            ensure!(!known.removed.lock().is_empty());
+            Ok(())
+        });
+        let killed = first_life.and_then(|_| kill_again_and_again(&lab, kills));
         over.store(true, Ordering::Relaxed);
         killed
     })?;
     acknowledged_is_there(&lab, &known)?;
-    let whole_lives = known.removed.lock().len();
-    ensure!(
-        whole_lives > 0,
-        "no container was removed, so the test has checked nothing"
-    );
     eprintln!(
         "{kills} kills; {} containers were kept, {} removed",
         known.kept.lock().len(),
