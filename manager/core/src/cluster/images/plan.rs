@@ -106,8 +106,7 @@ fn may_run(store: &Store, node: NodeId, specs: &[&ServiceSpec]) -> bool {
 
 /// A node without room keeps its copies. It would otherwise remove a copy, get it again, and so on.
 fn has_room(node: &Node) -> bool {
-    let description = node.description.as_ref();
-    description.is_some_and(|known| !known.has_disk_pressure)
+    node.description.is_some() && !node.has_disk_pressure()
 }
 
 /// Orders nodes, the best first. Managers know all secrets, so a copy on one of them reveals the least.
