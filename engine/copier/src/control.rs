@@ -46,6 +46,7 @@ struct Counters {
     bytes_per_second: AtomicU64,
     done_bytes: AtomicU64,
     total_bytes: AtomicU64,
+    steps: AtomicU64,
 }
 
 impl Control {
@@ -76,6 +77,11 @@ impl Control {
         }
     }
 
+    /// Returns a number that grows with each name and each block, also while the progress in bytes stands still.
+    pub fn steps(&self) -> u64 {
+        self.counters.steps.load(Relaxed)
+    }
+
     /// Returns a handle whose cancellation ends only one pass.
     pub(crate) fn child(&self) -> Self {
         Self {
@@ -85,6 +91,7 @@ impl Control {
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
+        self.counters.steps.fetch_add(1, Relaxed);
         if self.token.is_cancelled() {
             return Err(Error::Cancelled);
         }
@@ -105,6 +112,7 @@ impl Control {
     }
 
     pub(crate) fn advance(&self, bytes: u64) {
+        self.counters.steps.fetch_add(1, Relaxed);
         self.counters.done_bytes.fetch_add(bytes, Relaxed);
     }
 }

@@ -6,7 +6,8 @@
 //!    answers with the bytes that differ. No request waits for an answer.
 //! 3. The receiver flushes its disk. Unless the pass is early, both sides list their files again, and compare digests.
 //!
-//! [`mirror()`] does the same on one machine, without a stream.
+//! [`mirror()`] does the same on one machine, without a stream. With a [`Watch`], its further passes visit only the
+//! names that have changed.
 //!
 //! ## Design notes
 //! - The receiver patches its folder in place. After an interruption, the next pass reads the files that have
@@ -21,15 +22,19 @@ mod error;
 mod inode;
 pub mod message;
 mod receive;
+mod scope;
 mod send;
 mod stamps;
 mod tree;
 mod walk;
+mod watch;
 
 pub use control::{Control, Pass, Progress};
 pub use error::Error;
-pub use receive::{Mirrored, Reserve, Summary, Target, mirror, receive, require_room};
+pub use receive::{Mirrored, Reserve, Summary, Target, mirror, mirror_part, receive, require_room};
+pub use scope::Scope;
 pub use send::{Source, send};
+pub use watch::Watch;
 
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use self::disk::Disk;
 pub use self::disk::{Reserve, require_room};
 use self::known::Known;
-pub use self::local::{Mirrored, mirror};
+pub use self::local::{Mirrored, mirror, mirror_part};
 use self::plan::{Plan, Step, take_entry};
 use self::write::{Contents, Writer};
 use crate::blocks::{BlockHash, read_blocks};
@@ -96,7 +96,7 @@ fn run(
     };
     let mut disk = Disk::open(&target.folder, reserve)?;
     let entries = |previous: Option<&_>| take_entry(inbox, previous);
-    let plan = Plan::make(entries, target, &mut known, &mut disk, control)?;
+    let plan = Plan::make(entries, (target, None), &mut known, &mut disk, control)?;
     control.begin(plan.progress);
     let is_resumed = known.begin_writing().map_err(Error::State)?;
 

@@ -5,6 +5,7 @@ mod files;
 mod hostile;
 mod property;
 mod stamps;
+mod watch;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use shoal_engine_sys::{fs, mount, namespace, process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 
 use crate::blocks::BLOCK_BYTES;
-use crate::{Control, Error, Pass, Source, Summary, Target, receive, send};
+use crate::{Control, Error, Pass, Source, Summary, Target, Watch, mirror_part, receive, send};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -182,6 +183,22 @@ impl Pair {
             &self.receiver,
         )?
         .finish(&self.receiver)
+    }
+
+    /// Visits the changes since the watch's last pass, or with `None` everything. Returns the number of steps.
+    fn follow(&self, watch: &Watch, pass: Pass, open: Option<&[u64]>) -> u64 {
+        let control = Control::default();
+        let scope = open.map(|open| watch.changes(&open.iter().copied().collect()));
+        let Source { folder, now, .. } = self.source(pass);
+        let copy = mirror_part(
+            (&folder, scope.unwrap_or_default()),
+            watch,
+            self.target(pass),
+            now,
+            &control,
+        );
+        copy.unwrap().finish(&control).unwrap();
+        control.steps()
     }
 
     #[track_caller]

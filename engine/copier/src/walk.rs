@@ -16,7 +16,9 @@ use crate::control::{Control, Pass};
 use crate::error::{Context, Error};
 use crate::inode::Inode;
 use crate::message::{Entry, Metadata, Stamp};
+use crate::scope::Scope;
 use crate::tree::{MAX_PATH_BYTES, Tree, unless_gone};
+use crate::watch::Watch;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -39,6 +41,9 @@ impl From<Pass> for Purpose {
 pub(crate) struct Walk<'a> {
     tree: Tree,
     control: &'a Control,
+    /// `None` stands for the whole tree.
+    scope: Option<&'a Scope>,
+    watch: Watch,
     path: Vec<u8>,
     /// The names to visit, last first, each with the length of its folder's path.
     waiting: Vec<(usize, Vec<u8>)>,
@@ -55,6 +60,8 @@ impl<'a> Walk<'a> {
         Ok(Self {
             tree: Tree::open(root)?,
             control,
+            scope: None,
+            watch: Watch::default(),
             path: Vec::new(),
             waiting: vec![(0, Vec::new())],
             first_paths: HashMap::new(),
@@ -63,6 +70,14 @@ impl<'a> Walk<'a> {
             digest: (purpose == Purpose::ListAndDigest)
                 .then(|| digest::Context::new(&digest::SHA256)),
         })
+    }
+
+    pub(crate) fn within(self, scope: Option<&'a Scope>) -> Self {
+        Self { scope, ..self }
+    }
+
+    pub(crate) fn watched(self, watch: Watch) -> Self {
+        Self { watch, ..self }
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, Error> {
@@ -75,7 +90,10 @@ impl<'a> Walk<'a> {
             self.path.extend(name);
 
             if let Some(entry) = unless_gone(self.visit()).cannot("copy", &self.path)? {
-                (&entry.path, entry.stamp).hash(&mut self.stamps);
+                // Others may write beside a single file that is copied.
+                if self.scope.is_none() || !entry.path.is_empty() {
+                    (&entry.path, entry.stamp).hash(&mut self.stamps);
+                }
                 if let Some(digest) = &mut self.digest {
                     digest.update(&entry.path.encode_length_delimited_to_vec());
                     digest.update(&entry.metadata.encode_length_delimited_to_vec());
@@ -95,7 +113,7 @@ impl<'a> Walk<'a> {
 
     /// Returns the digest of a walk that has ended, if a second one finds the same stamps.
     pub(crate) fn confirmed_digest(&mut self, root: &Path) -> Result<Vec<u8>, Error> {
-        let mut second = Self::new(root, self.control, Purpose::Stamps)?;
+        let mut second = Self::new(root, self.control, Purpose::Stamps)?.within(self.scope);
         while second.next()?.is_some() {}
         if second.stamps.finish() != self.stamps.finish() {
             return Err(Error::Changed(root.display().to_string()));
@@ -109,8 +127,18 @@ impl<'a> Walk<'a> {
         }
 
         let mut entry = describe(&mut self.tree, &self.path, self.purpose)?;
-        if entry.is_folder() {
-            let mut children = self.tree.folder(&self.path)?.entries()?;
+        if entry.has_content() {
+            self.watch.add_file(entry.stamp, &self.path);
+        }
+        let names = self.scope.and_then(|scope| scope.names_in(&self.path));
+        if let Some(names) = names.filter(|_| entry.is_folder()) {
+            let names = names.iter().rev();
+            self.waiting
+                .extend(names.map(|name| (self.path.len(), name.clone())));
+        } else if entry.is_folder() {
+            let folder = self.tree.folder(&self.path)?;
+            self.watch.add_folder(folder, &self.path, entry.stamp);
+            let mut children = folder.entries()?;
             children.sort_unstable_by(|one, other| other.name.cmp(&one.name));
             // A name that is replaced during the reading can appear twice.
             children.dedup_by(|one, other| one.name == other.name);

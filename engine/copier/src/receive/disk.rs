@@ -38,9 +38,9 @@ impl Reserve {
     }
 }
 
-/// Fails unless so many bytes fit into the folder, beside the reserve.
-pub fn require_room(folder: &Path, bytes: u64, reserve: Reserve) -> Result<(), Error> {
-    Disk::open(folder, reserve)?.require(bytes, 1).map(drop)
+/// Fails unless so many bytes fit into the folder, beside the reserve. Returns the number that would fit.
+pub fn require_room(folder: &Path, bytes: u64, reserve: Reserve) -> Result<u64, Error> {
+    Disk::open(folder, reserve)?.require(bytes, 1)
 }
 
 pub(super) struct Disk {

@@ -29,6 +29,9 @@ pub(super) struct Known {
     /// The sorted list on disk.
     stored: Vec<u8>,
     valid: Vec<Fingerprint>,
+    /// Whether the pass visits only a part, and so takes nothing out of the list. The files that it writes have other
+    /// stamps than the list, and on one machine no power loss can bring the old ones back.
+    pub(super) is_partial: bool,
 }
 
 impl Known {
@@ -40,6 +43,7 @@ impl Known {
             origin,
             stored: unless_gone(std::fs::read(path.join(LIST)))?.unwrap_or_default(),
             valid: Vec::new(),
+            is_partial: false,
         })
     }
 
@@ -57,7 +61,7 @@ impl Known {
             .0
             .binary_search(&fingerprint)
             .is_ok();
-        if is_known {
+        if is_known && !self.is_partial {
             self.valid.push(fingerprint);
         }
         is_known
@@ -83,6 +87,12 @@ impl Known {
     }
 
     fn store(&mut self) -> io::Result<()> {
+        if self.is_partial {
+            if self.valid.is_empty() {
+                return Ok(());
+            }
+            self.valid.extend(self.stored.as_chunks().0);
+        }
         self.valid.sort_unstable();
         if self.stored != self.valid.as_flattened() {
             self.stored = self.valid.as_flattened().to_vec();

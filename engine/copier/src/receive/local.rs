@@ -21,9 +21,11 @@ use crate::control::Control;
 use crate::error::{Context, Error};
 use crate::inode::Inode;
 use crate::message::{Request, Stamp};
+use crate::scope::Scope;
 use crate::stamps::{Flusher, origin};
 use crate::tree::{Tree, unless_gone};
 use crate::walk::{Purpose, Walk};
+use crate::watch::Watch;
 
 /// A copy that needs its source no more, but is not flushed yet.
 #[must_use]
@@ -31,6 +33,7 @@ pub struct Mirrored {
     target: Target,
     known: Known,
     disk: Disk,
+    scope: Option<Scope>,
     /// `None` after an early pass.
     digest: Option<Vec<u8>>,
     summary: Summary,
@@ -43,14 +46,39 @@ pub fn mirror(
     now: SystemTime,
     control: &Control,
 ) -> Result<Mirrored, Error> {
+    mirror_part(
+        (source, Scope::default()),
+        &Watch::default(),
+        target,
+        now,
+        control,
+    )
+}
+
+/// As [`mirror`], for a scope of the source. The summary covers only that scope.
+pub fn mirror_part(
+    (source, scope): (&Path, Scope),
+    watch: &Watch,
+    target: Target,
+    now: SystemTime,
+    control: &Control,
+) -> Result<Mirrored, Error> {
+    let scope = (!scope.is_whole()).then_some(scope);
     let tree = Tree::open(source)?;
     make_folder(&target.folder)?;
     make_folder(&target.state_folder)?;
     let mut known = Known::open(&target.state_folder, origin(&tree, now)?).map_err(Error::State)?;
     let mut disk = Disk::open(&target.folder, Reserve::Large)?;
 
-    let mut walk = Walk::new(source, control, target.pass.into())?;
-    let plan = Plan::make(|_| walk.next(), &target, &mut known, &mut disk, control)?;
+    let walk = Walk::new(source, control, target.pass.into())?;
+    let mut walk = walk.within(scope.as_ref()).watched(watch.clone());
+    let copy = (&target, scope.as_ref());
+    let plan = Plan::make(|_| walk.next(), copy, &mut known, &mut disk, control)?;
+    known.is_partial = scope.is_some() && watch.is_active();
+    if known.is_partial && plan.has_hard_links {
+        drop(known);
+        return mirror_part((source, Scope::default()), watch, target, now, control);
+    }
     control.begin(plan.progress);
     let original = Original {
         tree,
@@ -68,10 +96,14 @@ pub fn mirror(
     let digest = verified
         .then(|| walk.confirmed_digest(source))
         .transpose()?;
+    if verified && known.is_partial && watch.has_notices() {
+        return Err(Error::Changed(source.display().to_string()));
+    }
     Ok(Mirrored {
         target,
         known,
         disk,
+        scope,
         digest,
         summary,
     })
@@ -82,7 +114,10 @@ impl Mirrored {
     pub fn finish(mut self, control: &Control) -> Result<Summary, Error> {
         self.disk.flush()?;
         if let Some(digest) = self.digest
-            && Walk::new(&self.target.folder, control, Purpose::ListAndDigest)?.digest()? != digest
+            && Walk::new(&self.target.folder, control, Purpose::ListAndDigest)?
+                .within(self.scope.as_ref())
+                .digest()?
+                != digest
         {
             return Err(Error::Differs);
         }

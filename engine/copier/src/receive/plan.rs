@@ -15,6 +15,7 @@ use crate::control::{Control, Pass, Progress};
 use crate::error::{Error, UNEXPECTED};
 use crate::inode::is_local;
 use crate::message::{Body, Entry};
+use crate::scope::Scope;
 use crate::tree::{is_below, is_plain, precedes, split};
 use crate::walk::{Purpose, Walk};
 
@@ -27,6 +28,8 @@ pub(super) struct Plan {
     pub(super) progress: Progress,
     /// Whether all stamps of the list are settled.
     pub(super) is_quiet: bool,
+    /// Whether a file on either side has several names.
+    pub(super) has_hard_links: bool,
 }
 
 /// A name to create, or a regular file to compare.
@@ -47,7 +50,7 @@ impl Plan {
     /// Fails if the result would not fit on the disk.
     pub(super) fn make(
         mut next_entry: impl FnMut(Option<&Entry>) -> Result<Option<Entry>, Error>,
-        target: &Target,
+        (target, scope): (&Target, Option<&Scope>),
         known: &mut Known,
         disk: &mut Disk,
         control: &Control,
@@ -59,6 +62,7 @@ impl Plan {
                 folders: Spool::new(&target.state_folder)?,
                 progress: Progress::default(),
                 is_quiet: true,
+                has_hard_links: false,
             },
             pass: target.pass,
             known,
@@ -69,7 +73,7 @@ impl Plan {
             released: Usage::default(),
         };
 
-        let mut walk = Walk::new(&target.folder, control, Purpose::List)?;
+        let mut walk = Walk::new(&target.folder, control, Purpose::List)?.within(scope);
         let mut next_own = walk.next()?;
         let mut previous = None;
         while let Some(entry) = next_entry(previous.as_ref())? {
@@ -144,6 +148,7 @@ impl Planner<'_> {
 
     fn remove(&mut self, own: Entry) -> Result<(), Error> {
         self.released.add(&own);
+        self.plan.has_hard_links |= own.has_hard_links;
         if own.has_hard_links && own.metadata.first_path.is_none() {
             self.removed_first_paths.insert(own.path.clone());
         }
@@ -157,6 +162,8 @@ impl Planner<'_> {
 
     fn add(&mut self, entry: &Entry, own: Option<&Entry>) -> Result<(), Error> {
         self.plan.is_quiet &= self.known.is_settled(entry);
+        self.plan.has_hard_links |=
+            entry.has_hard_links || own.is_some_and(|own| own.has_hard_links);
         let progress = &mut self.plan.progress;
         progress.total_bytes = progress.total_bytes.saturating_add(entry.allocated_bytes);
         if entry.is_folder() {

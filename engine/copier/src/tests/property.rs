@@ -43,6 +43,18 @@ proptest! {
     }
 
     #[test]
+    fn the_notices_lead_to_an_equal_copy(links in any::<bool>(), rounds in prop::collection::vec(script(), 1..6)) {
+        let pair = Pair::new(&format!("mkdir a b; seq 40000 | tee a/a a.b b/a >c; ! {links} || ln c a/b"));
+        let watch = crate::Watch::begin();
+        pair.follow(&watch, Early, None);
+        for changes in rounds {
+            pair.shell(&changes);
+            pair.follow(&watch, Last, Some(&[]));
+            pair.assert_equal();
+        }
+    }
+
+    #[test]
     fn the_last_pass_leaves_an_equal_copy(
         rounds in prop::collection::vec((script(), script(), 0..600_000_u64), 1..3),
     ) {
