@@ -57,6 +57,7 @@ pub use api::{
 };
 pub use archive::{ExtractOptions, PathStat};
 pub use operations::commit::CommitRequest;
+pub use operations::freeze::{OpenFiles, Written};
 pub use operations::wait::StateWatch;
 
 /// All containers of the engine.

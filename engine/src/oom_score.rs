@@ -6,6 +6,8 @@
 
 use std::sync::LazyLock;
 
+use crate::model::HostConfig;
+
 const OWN: &str = "/proc/self/oom_score_adj";
 const LOWEST: i64 = -1000;
 const HIGHEST: i64 = 1000;
@@ -13,6 +15,14 @@ const HIGHEST: i64 = 1000;
 const LOWEST_OF_TASKS: i64 = -499;
 /// The distance between tasks without a reservation and build steps.
 const HALF: i64 = 500;
+/// A quarter of the usual weight.
+const YIELDING_SHARES: i64 = 256;
+
+/// Lets a container whose work can be repeated, such as a build step or a backup, yield memory and processors to all others.
+pub fn make_yielding(host: &mut HostConfig) {
+    host.oom_score_adj = OomScores::read().of_build_step();
+    host.cpu_shares = YIELDING_SHARES;
+}
 
 /// The scores that this daemon has and can give. In a container's settings, a score of 0 means the usual one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +70,7 @@ impl OomScores {
         }
     }
 
-    pub(crate) fn of_build_step(self) -> i64 {
+    fn of_build_step(self) -> i64 {
         (self.unreserved() + HALF).min(HIGHEST)
     }
 

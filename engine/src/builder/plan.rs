@@ -13,12 +13,10 @@ use crate::container::config::defaults;
 use crate::container::lifecycle::State;
 use crate::container::record::Record;
 use crate::container::{network, validate};
-use crate::oom_score::OomScores;
+use crate::oom_score::make_yielding;
 
 /// Host name of steps that choose none. It is the same for all, so that equal steps leave equal files.
 const HOSTNAME: &str = "buildkitsandbox";
-/// A quarter of the weight of other containers, so that a build does not slow down the services beside it.
-const CPU_SHARES: i64 = 256;
 
 /// Returns the record for a step without its command and its mounts.
 ///
@@ -77,7 +75,7 @@ pub(super) fn record(
         files: Vec::new(),
         own_files: Vec::new(),
         state: State::default(),
-        paused_for_commit: false,
+        thaws_at_start: false,
         health: Default::default(),
     })
 }
@@ -115,9 +113,9 @@ fn host_config(options: &BuildStepOptions, request: &ContainerRequest) -> HostCo
             config: Default::default(),
         },
         init: Some(false),
-        oom_score_adj: OomScores::read().of_build_step(),
         ..HostConfig::default()
     };
+    make_yielding(&mut host);
     limit(
         &mut host,
         options,
@@ -142,10 +140,9 @@ fn limit(host: &mut HostConfig, options: &BuildStepOptions, asked: pb::LinuxReso
     if options.memory_bytes == 0 {
         host.memory_swap = asked.memory_swap;
     }
-    host.cpu_shares = match asked.cpu_shares {
-        0 => CPU_SHARES,
-        given => i64::try_from(given).unwrap_or(i64::MAX),
-    };
+    if asked.cpu_shares != 0 {
+        host.cpu_shares = i64::try_from(asked.cpu_shares).unwrap_or(i64::MAX);
+    }
     host.cpuset_cpus = asked.cpuset_cpus;
     host.cpuset_mems = asked.cpuset_mems;
 

@@ -6,7 +6,7 @@ pub(crate) mod commit;
 pub(crate) mod create;
 mod dependencies;
 pub(crate) mod end;
-mod freeze;
+pub(crate) mod freeze;
 pub(crate) mod processor;
 pub(crate) mod remove;
 pub(crate) mod restart;

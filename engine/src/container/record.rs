@@ -99,9 +99,13 @@ pub struct Record {
     pub own_files: Vec<OwnFile>,
     /// State of the container and its process.
     pub state: State,
-    /// Whether the pause is that of a commit. The next daemon ends such a pause.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub paused_for_commit: bool,
+    /// Whether the last freeze was for a commit or a backup. The next daemon ends such a freeze.
+    #[serde(
+        default,
+        rename = "paused_for_commit",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub thaws_at_start: bool,
     /// Result of the health checks since the last start; `None` until they have one.
     #[serde(default)]
     pub health: HealthStatus,
@@ -392,7 +396,7 @@ pub(crate) mod tests {
             files: Vec::new(),
             own_files: Vec::new(),
             state: State::default(),
-            paused_for_commit: false,
+            thaws_at_start: false,
             health: Default::default(),
         }
     }

@@ -22,6 +22,8 @@ use super::{DATA, Record, VolumeStore, durable, name};
 
 /// Time for which a hidden copy stays after the cluster has ceased to need it.
 pub(super) const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Time for which a prune spares a restored copy. The order to open it can be late, as on a node that is cut off.
+pub(super) const RESTORE_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// A node has at most one hidden copy of each kind for a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -165,6 +167,15 @@ impl Copies<'_> {
             _ => !self.is_superseded(copy),
         };
         copy.pass.strong_count() > 0 || counts && self.needs.has_id(id)
+    }
+
+    /// Returns whether the managers may already have made a restored copy the current one.
+    pub(super) fn may_be_ordered(&self, copy: &Hidden) -> bool {
+        let now = self.inner.options.clock.now();
+        let is_fresh = |end| now.after(LIFETIME - RESTORE_GRACE) < end;
+        copy.key.1 == Kind::Spare(Role::Restored)
+            && copy.record.point.is_some()
+            && copy.record.expires_at.is_none_or(is_fresh)
     }
 
     /// Outside of a cluster, a standby copy may be the only one of its volume, and a restored cluster will look for it.

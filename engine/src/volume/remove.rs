@@ -161,7 +161,7 @@ impl VolumeStore {
                     copies
                         .hidden
                         .get(&key)
-                        .is_none_or(|copy| copies.needs_hidden(copy))
+                        .is_none_or(|copy| copies.needs_hidden(copy) || copies.may_be_ordered(copy))
                 };
                 let remove = |copies: &mut Copies<'_>| {
                     copies

@@ -66,7 +66,11 @@ impl Spare {
         self.change(|record| {
             record.point = None;
             record.expires_at = None;
-            record.mark = Some(mark);
+            // A second shadow has an id of its own.
+            record.mark = Some(Mark {
+                id: self.key.0,
+                ..mark
+            });
             record.created = description.created;
             record.labels.clone_from(&description.labels);
         })

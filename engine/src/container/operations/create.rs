@@ -271,7 +271,7 @@ fn plan(
         files: Vec::new(),
         own_files,
         state: State::default(),
-        paused_for_commit: false,
+        thaws_at_start: false,
         health: Default::default(),
     };
     network::replace_ids(inner, &mut record);

@@ -448,10 +448,10 @@ async fn adopt_running(
     health::resume(inner, container);
     crate::oom::resume(inner, container);
 
-    // A commit ends with its daemon.
-    let is_abandoned = container.record().paused_for_commit;
+    // A commit and a backup end with their daemon.
+    let is_abandoned = container.record().thaws_at_start;
     let is_paused = status.paused && !(is_abandoned && shim.resume().await.is_ok());
-    container.record().paused_for_commit &= is_paused;
+    container.record().thaws_at_start &= is_paused;
 
     // Correct the recorded phase if the previous daemon died between pausing or thawing the
     // container and recording the change.

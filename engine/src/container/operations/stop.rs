@@ -341,7 +341,7 @@ pub(crate) async fn pause(
     let shim = container.running_shim()?;
     // The reason is stored first, because the daemon may end right after the freeze.
     let for_commit = reason == Pause::ForCommit;
-    let earlier = std::mem::replace(&mut container.record().paused_for_commit, for_commit);
+    let earlier = std::mem::replace(&mut container.record().thaws_at_start, for_commit);
     if earlier != for_commit {
         container.store().await;
     }
@@ -365,7 +365,7 @@ pub(crate) async fn unpause(inner: &Arc<Inner>, container: &Arc<Container>) -> R
     shim.resume()
         .await
         .map_err(|error| Failure::internal(&error))?;
-    container.record().paused_for_commit = false;
+    container.record().thaws_at_start = false;
     record_change(inner, container, Input::Resumed, "unpause").await;
     Ok(())
 }

@@ -12,7 +12,7 @@ use shoal_proto::time::Timestamp;
 use shoal_proto::volume::CopyState::{Closed, Open, Partial, Removed, Retired, Verified};
 
 use super::*;
-use crate::volume::hidden::LIFETIME;
+use crate::volume::hidden::{LIFETIME, RESTORE_GRACE};
 use crate::volume::{Description, Incoming, Progress, Shadows, VolumeStoreOptions, VolumeUsers};
 
 const ID: VolumeId = VolumeId::from_bits(7);
@@ -486,6 +486,21 @@ fn outside_of_a_cluster_only_a_prune_removes_a_standby_copy() {
     node.wait_a_week();
     assert_eq!(node.rows(), ["orders", "orders"]);
 
+    node.store.prune_copies(&Filters::default()).unwrap();
+    assert!(node.rows().is_empty());
+}
+
+#[test]
+fn a_prune_spares_a_restored_copy_for_a_day() {
+    let node = Node::empty();
+    add_point(&node, Role::Restored, "restored");
+    for _ in 0..2 {
+        let report = node.store.prune_copies(&Filters::default()).unwrap();
+        assert_eq!(report.volumes_spared, ["db"]);
+        node.store.expire_copies();
+    }
+
+    node.clock.advance(RESTORE_GRACE);
     node.store.prune_copies(&Filters::default()).unwrap();
     assert!(node.rows().is_empty());
 }
