@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
@@ -238,6 +239,11 @@ pub trait Controller: Send + 'static {
     /// if the engine cannot tell.
     fn kills_at_limit(&self) -> Option<watch::Receiver<u64>> {
         None
+    }
+
+    /// Returns a future that ends when the container is paused, or with `is_paused` when it runs again.
+    fn pause_changes(&self, _is_paused: bool) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
     }
 
     /// Stops the container: sends the stop signal, waits for the grace period, and then sends

@@ -117,6 +117,7 @@ pub(crate) struct Actor<C> {
     life: Life,
     listening: Listening,
     starvation: Starvation,
+    is_paused: bool,
     search: Search,
     delay: RestartDelay,
     wanted: Wanted,
@@ -152,6 +153,7 @@ impl<C: Controller> Actor<C> {
             life,
             listening: Listening::new(task.awaits_port),
             starvation: Starvation::new(task.status.is_starving),
+            is_paused: task.status.is_paused,
             search: Search::new(&task, level),
             delay: RestartDelay::new(&task),
             wanted,
@@ -395,12 +397,17 @@ impl<C: Controller> Actor<C> {
             }
             Operation::Wait => {
                 let kills = controller.kills_at_limit();
+                let pause = controller.pause_changes(self.is_paused);
                 tokio::select! {
                     biased;
                     end = self.listening.watch(controller) => {
                         end.map(|end| end.map_or(Outcome::Listens, ended))
                     }
                     () = self.starvation.changed(kills) => Ok(Outcome::Starving),
+                    () = pause => {
+                        self.is_paused = !self.is_paused;
+                        Ok(Outcome::Paused)
+                    }
                 }
             }
             Operation::Delay => {
@@ -523,11 +530,16 @@ impl<C: Controller> Actor<C> {
     fn send_status(&self) {
         let life = &self.life;
         let has_exited = matches!(life.state, TaskState::Complete | TaskState::Failed);
+        let is_paused = self.is_paused && life.next() == Operation::Wait;
         let status = TaskStatus {
             state: life.state,
             timestamp: self.shared.clock.now(),
             message: life.message.clone(),
-            error: life.wait_reason.as_ref().unwrap_or(&life.error).clone(),
+            error: match is_paused {
+                true => "the container is paused: run `shoal unpause` on its node".to_owned(),
+                false => life.wait_reason.as_ref().unwrap_or(&life.error).clone(),
+            },
+            is_paused,
             container: life.container.clone(),
             ports: self.controller.ports(),
             listens: self.listening.is_seen(),

@@ -48,6 +48,11 @@ pub enum Feature {
     NewImages,
     /// Nodes keep copies of the images that need a login.
     PrivateImages,
+    /// A target can save all services and their binds, workers reach buckets through a manager, and paused tasks count
+    /// as missing.
+    Backups,
+    /// After a recovery, slots begin no volumes until the nodes have reported theirs.
+    Census,
 }
 
 impl Feature {

@@ -76,6 +76,8 @@ pub enum Outcome {
     Listens,
     /// The running container has begun or ceased to lose processes at its memory limit.
     Starving,
+    /// The container was paused, or runs again.
+    Paused,
     /// The stop delay has passed, or the container cannot serve any more.
     Delayed,
     /// A manager has stored the announcement of the end.
@@ -332,7 +334,7 @@ impl Life {
                 false
             }
             Outcome::Restarted(container) => self.restarted(container),
-            Outcome::Listens | Outcome::Starving => true,
+            Outcome::Listens | Outcome::Starving | Outcome::Paused => true,
             Outcome::Delayed => {
                 self.is_delay_over = true;
                 false

@@ -61,6 +61,9 @@ pub struct NewBackupTarget {
     pub without_state: bool,
     /// Whether the password's file has further lines. Such a password only opens a repository that exists.
     pub has_further_lines: bool,
+    /// Whether the target saves the services that name none. `None` means yes for a cluster's first target, if its
+    /// repository is new.
+    pub all_services: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -100,6 +103,10 @@ pub struct BackupTarget {
     pub checked_at: String,
     pub is_damaged: bool,
     pub services: Vec<String>,
+    /// Whether the target saves the services that name none.
+    pub all_services: bool,
+    /// Whether the keys cannot delete, so that the cluster does not prune.
+    pub is_append_only: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -111,6 +111,7 @@ fn backup_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/backup-targets", Read => backups::list_targets),
         route!(POST "/shoal/v1/backup-targets", Admin => backups::add_target),
         route!(DELETE "/shoal/v1/backup-targets/{name}", Admin => backups::remove_target),
+        route!(POST "/shoal/v1/backup-targets/{name}/update", Admin => backups::update_target),
         route!(POST "/shoal/v1/backup-targets/{name}/run", Admin => backups::run_target),
         route!(POST "/shoal/v1/backup-targets/{name}/check", Admin => backups::check),
         route!(POST "/shoal/v1/backup-targets/{name}/prune", Admin => backups::prune),

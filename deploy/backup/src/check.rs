@@ -88,11 +88,14 @@ pub(crate) async fn output_of_restore(
 ) -> Result<String, Failure> {
     let (exit, mut findings) = run_for_findings(restic, call).await?;
     findings.faults.retain(|fault| !fault.needs_confirmation());
-    if findings.faults.is_empty()
-        && findings.has_missed_data
-        && let Ok(examined) = examine(restic, Data::None).await
-    {
-        findings = examined;
+    if findings.faults.is_empty() && findings.has_missed_data {
+        // A worker cannot check a bucket. This kind of failure lets the manager do so.
+        if restic.job.socket.is_some() {
+            return exit
+                .success(restic.repository)
+                .map_err(|failure| Failure::not_found(failure.message));
+        }
+        findings = examine(restic, Data::None).await.unwrap_or(findings);
     }
     require_sound(restic, &findings)?;
     exit.success(restic.repository)
@@ -103,7 +106,7 @@ pub(crate) fn require_sound(restic: &Restic<'_>, findings: &Findings) -> Result<
     let Some(damage) = findings.describe() else {
         return Ok(());
     };
-    restic.job.note_damage();
+    restic.job.status.note_damage();
     let location = &restic.repository.location;
     Err(Failure::unavailable(format!(
         "{location} is damaged: {damage}"

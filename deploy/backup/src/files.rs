@@ -1,33 +1,24 @@
-//! Points that are no copies of volumes: the output of a command, and the cluster's state with its images.
+//! Points that are files: the cluster's state with its images, and the writing of a stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use shoal_copier::{Reserve, require_room};
-use shoal_engine::container::OutputKind;
 use shoal_engine::image::digest::Hasher;
-use shoal_engine::model::{ExecCreate, ExecStart};
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::extension::HIDDEN;
-use shoal_proto::extension::backups::BACKUP_COMMAND;
-use shoal_proto::id::{ImageNameId, TaskId};
+use shoal_proto::id::ImageNameId;
 use shoal_proto::object::backup::order::WriteState;
 use shoal_proto::spec::RegistryAuth;
 use shoal_proto::volume::NeededImage;
 use tokio::io::AsyncWriteExt;
 
 use crate::job::{Job, blocking, copy_failure};
-use crate::restic::Tail;
 
-const DUMP_FILE: &str = "dump";
 pub const STATE_FILE: &str = "swarm.backup";
 pub const IMAGES_FOLDER: &str = "images";
 
-/// A command that prints nothing for so long hangs, and would keep all later backups waiting.
-const SILENCE: Duration = Duration::from_hours(1);
 /// The free space is read again after so many bytes.
 const CHECK_BYTES: u64 = 16 << 20;
 
@@ -49,61 +40,6 @@ fn unwritable(error: io::Error) -> Failure {
         "cannot write the data on the node's disk: {}",
         chain(&error)
     ))
-}
-
-/// Runs the command in the task, and returns the size of its output.
-pub(crate) async fn of_command(
-    job: &Job,
-    task: TaskId,
-    command: &str,
-    folder: &Path,
-) -> Result<u64, Failure> {
-    job.begin("running the command");
-    let mut running = job.engine.running_tasks().into_iter();
-    let found = running.find(|one| one.task == task);
-    let container = found
-        .ok_or_else(|| Failure::unavailable("the task does not run"))?
-        .container;
-    let containers = job.engine.containers();
-    let request = ExecCreate {
-        attach_stdout: true,
-        attach_stderr: true,
-        cmd: Some(["/bin/sh", "-c", command].map(str::to_owned).into()),
-        ..ExecCreate::default()
-    };
-    let exec = containers.exec_create(&container, request).await?;
-    let streams = containers.exec_start(&exec, ExecStart::default()).await?;
-    let streams = streams.ok_or_else(|| Failure::unavailable("the command has no output"))?;
-
-    let mut errors = Tail::default();
-    let output = streams.output.map_ok(|frame| match frame.output {
-        OutputKind::Stderr => {
-            errors.push(&frame.data);
-            Vec::new()
-        }
-        _ => frame.data.into(),
-    });
-    let written = write(job, output, &folder.join(DUMP_FILE)).await;
-
-    let ended = containers.exec_inspect(&exec).await?;
-    if ended.running
-        && let Some(pid) = i32::try_from(ended.pid)
-            .ok()
-            .and_then(rustix::process::Pid::from_raw)
-    {
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-    }
-    let fact = match (written?, ended.exit_code) {
-        (bytes @ 1.., Some(0)) => return Ok(bytes),
-        (_, Some(0)) => "has printed nothing".to_owned(),
-        (_, Some(code)) => format!("has exited with {code}"),
-        (_, None) => "has closed its output without ending".to_owned(),
-    };
-    // Viewers see the failure, and a shell quotes a command that it cannot run.
-    Err(Failure::conflict(format!(
-        "{BACKUP_COMMAND} {fact}{}",
-        errors.after_colon().replace(command, HIDDEN)
-    )))
 }
 
 /// Writes the state, and the images that the folder lacks. Returns the size of all, and the images that are missing.
@@ -196,7 +132,7 @@ async fn save_image(job: &Job, image: &str, folder: &Path) -> Result<String, Fai
 }
 
 /// Gives the file its name only when it is whole, and never takes the disk's reserve.
-async fn write(
+pub(crate) async fn write(
     job: &Job,
     pieces: impl Stream<Item = Result<impl AsRef<[u8]>, Failure>>,
     path: &Path,
@@ -210,11 +146,7 @@ async fn write(
         let mut file = tokio::io::BufWriter::with_capacity(1 << 20, file);
         let mut bytes = 0;
         let mut allowed = 0;
-        let silent = |_| Failure::unavailable("no data has come for an hour");
-        while let Some(piece) = tokio::time::timeout(SILENCE, pieces.next())
-            .await
-            .map_err(silent)?
-        {
+        while let Some(piece) = pieces.next().await {
             let piece = piece?;
             bytes += piece.as_ref().len() as u64;
             if bytes > allowed {
@@ -223,7 +155,7 @@ async fn write(
                 allowed = bytes + CHECK_BYTES;
             }
             file.write_all(piece.as_ref()).await.map_err(unwritable)?;
-            job.advance(bytes, 0);
+            job.status.advance(bytes, 0);
         }
         file.flush().await.map_err(unwritable)?;
         file.get_ref().sync_all().await.map_err(unwritable)?;

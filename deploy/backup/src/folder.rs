@@ -7,11 +7,28 @@ use shoal_proto::error::{Failure, chain};
 use shoal_proto::object::backup::order::KeyFiles;
 use tokio::io::AsyncWriteExt;
 
+use crate::restic::ANSWER;
+
 const MARKER: &str = "shoal-marker";
 const FOLDERS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 
 fn unusable(path: &str, error: &std::io::Error) -> Failure {
     Failure::invalid(format!("cannot use the folder {path}: {}", chain(error)))
+}
+
+/// Runs a short call on a target's folder. A disk that hangs keeps the thread, which no other work then lacks.
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    path: &str,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().spawn(move || drop(sender.send(call())));
+    thread.map_err(|error| Failure::internal(&error))?;
+    let ended = tokio::time::timeout(ANSWER, result)
+        .await
+        .ok()
+        .and_then(Result::ok);
+    ended.ok_or_else(|| Failure::unavailable(format!("{path} does not answer: check its disk")))
 }
 
 pub(crate) async fn make_folder(path: &str) -> Result<(), Failure> {

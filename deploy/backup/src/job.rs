@@ -3,15 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use shoal_copier::{Control, Error, Summary, Target};
 use shoal_engine::Engine;
 use shoal_engine::volume::{Role, Spare};
 use shoal_proto::error::{Failure, chain};
-use shoal_proto::object::backup::order::{Item, Peer, Progress};
+use shoal_proto::object::backup::order::{Item, Peer, Repository};
 use shoal_proto::volume::{Mark, NeededImage};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::bucket::Bucket;
+use crate::reader::Memory;
+use crate::socket::Socket;
+use crate::status::{LONG_PATIENCE, Status};
 
 /// Pause between two looks at copies that another order uses.
 const TURN: Duration = Duration::from_millis(100);
@@ -35,69 +40,27 @@ pub trait Membership: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Summary, Failure>>;
 }
 
-type ReadBytes = Box<dyn Fn() -> (u64, u64) + Send>;
-
-#[derive(Default)]
-struct Status {
-    step: String,
-    bytes: Option<ReadBytes>,
-    pause: Duration,
-    has_found_damage: bool,
-}
-
 /// Work is never dropped, because threads and containers could outlast the copies that they write. It watches `cancel`.
 #[derive(Clone)]
 pub(crate) struct Job {
     pub(crate) engine: Engine,
     pub(crate) membership: Option<Arc<dyn Membership>>,
     pub(crate) cancel: CancellationToken,
-    status: Arc<Mutex<Status>>,
+    pub(crate) memory: Arc<Memory>,
+    /// `None` unless a manager serves the order's bucket.
+    pub(crate) socket: Option<Arc<Socket>>,
+    pub(crate) status: Arc<Status>,
 }
 
 impl Job {
-    pub(crate) fn new(engine: Engine, membership: Option<Arc<dyn Membership>>) -> Self {
-        Self {
-            engine,
-            membership,
-            cancel: CancellationToken::new(),
-            status: Arc::default(),
-        }
-    }
-
     pub(crate) fn begin(&self, step: impl Into<String>) {
-        let mut status = self.status.lock();
-        status.step = step.into();
-        status.bytes = None;
+        self.status.begin(step.into());
     }
 
-    pub(crate) fn advance(&self, done_bytes: u64, total_bytes: u64) {
-        self.status.lock().bytes = Some(Box::new(move || (done_bytes, total_bytes)));
-    }
-
-    pub(crate) fn progress(&self) -> Progress {
-        let status = self.status.lock();
-        let (done_bytes, total_bytes) = status.bytes.as_ref().map_or((0, 0), |read| read());
-        Progress {
-            step: status.step.clone(),
-            done_bytes,
-            total_bytes,
-        }
-    }
-
-    pub(crate) fn note_pause(&self, pause: Duration) {
-        self.status.lock().pause = pause;
-    }
-
-    pub(crate) fn pause(&self) -> Duration {
-        self.status.lock().pause
-    }
-
-    pub(crate) fn note_damage(&self) {
-        self.status.lock().has_found_damage = true;
-    }
-
-    pub(crate) fn has_found_damage(&self) -> bool {
-        self.status.lock().has_found_damage
+    pub(crate) async fn bucket(&self, repository: &Repository) -> Result<Bucket, Failure> {
+        let engine = self.engine.clone();
+        let client = blocking(move || engine.registry().web_client_without_redirects()).await?;
+        Bucket::open(client, repository).await
     }
 
     /// Begins a step of the copier. Its control is cancelled with the order, and when the guard is dropped.
@@ -105,11 +68,7 @@ impl Job {
         self.begin(step);
         let token = self.cancel.child_token();
         let control = Control::cancelled_by(token.clone());
-        let watched = control.clone();
-        self.status.lock().bytes = Some(Box::new(move || {
-            let progress = watched.progress();
-            (progress.done_bytes, progress.total_bytes)
-        }));
+        self.status.follow(control.clone());
         (control, token.drop_guard())
     }
 
@@ -127,7 +86,10 @@ impl Job {
             return Ok(());
         };
         self.begin("getting the image");
-        self.unless_cancelled(membership.obtain(image)).await
+        self.status.allow(LONG_PATIENCE);
+        let obtained = self.unless_cancelled(membership.obtain(image)).await;
+        self.begin("starting restic");
+        obtained
     }
 
     /// Returns the copies of the items for each role in turn. Waits while another order uses one of them.
@@ -136,6 +98,20 @@ impl Job {
         roles: &[Role],
         items: &[Item],
     ) -> Result<Vec<Arc<Spare>>, Failure> {
+        loop {
+            if let Some(spares) = self.try_take(roles, items).await? {
+                return Ok(spares);
+            }
+            self.wait_for_turn().await?;
+        }
+    }
+
+    /// Returns `None` while another order uses one of the copies.
+    pub(crate) async fn try_take(
+        &self,
+        roles: &[Role],
+        items: &[Item],
+    ) -> Result<Option<Vec<Arc<Spare>>>, Failure> {
         let of_role = |role: &Role| {
             Vec::from_iter(
                 items
@@ -144,19 +120,20 @@ impl Job {
             )
         };
         let wanted = Vec::from_iter(roles.iter().flat_map(of_role));
-        loop {
-            let store = self.engine.volumes().store();
-            let wanted = wanted.clone();
-            if let Some(spares) = blocking(move || store.take_spares(&wanted)).await? {
-                return Ok(spares.into_iter().map(Arc::new).collect());
-            }
-            self.begin("waiting for another backup or copy");
-            let turn = async {
-                tokio::time::sleep(TURN).await;
-                Ok(())
-            };
-            self.unless_cancelled(turn).await?;
-        }
+        let store = self.engine.volumes().store();
+        let spares = blocking(move || store.take_spares(&wanted)).await?;
+        Ok(spares.map(|spares| spares.into_iter().map(Arc::new).collect()))
+    }
+
+    pub(crate) async fn wait_for_turn(&self) -> Result<(), Failure> {
+        self.wait("waiting for another backup or copy", TURN).await
+    }
+
+    /// Such a wait is no lack of progress.
+    pub(crate) async fn wait(&self, step: &str, pause: Duration) -> Result<(), Failure> {
+        self.begin(step);
+        self.unless_cancelled(tokio::time::sleep(pause).map(Ok))
+            .await
     }
 }
 

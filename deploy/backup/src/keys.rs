@@ -13,11 +13,8 @@ use shoal_proto::object::backup::{Hidden, Location};
 
 use crate::folder::{is_id, make_folder};
 use crate::job::Job;
-use crate::repository::Restic;
+use crate::repository::{Restic, SHORT_WAIT};
 use crate::restic::{Call, NEW_PASSWORD, WRONG_PASSWORD};
-
-/// Time for which a change of the keys waits for the lock of another run.
-const PATIENCE: &str = "1m";
 
 /// Returns the password of the nodes, and the id of its key.
 pub(crate) async fn prepare(
@@ -56,8 +53,23 @@ pub(crate) async fn prepare(
     Ok(Outcome {
         id,
         node_password,
+        is_new,
+        is_append_only: is_append_only(job, repository).await?,
         ..Outcome::default()
     })
+}
+
+/// Returns whether the bucket refuses to delete a snapshot. No snapshot has the name that this function tries.
+async fn is_append_only(job: &Job, repository: &Repository) -> Result<bool, Failure> {
+    if !matches!(repository.location, Location::S3 { .. }) {
+        return Ok(false);
+    }
+    let deleted = job
+        .bucket(repository)
+        .await?
+        .delete(&format!("snapshots/{:064}", 0))
+        .await;
+    Ok(deleted.is_err_and(|failure| failure.kind == ErrorKind::PermissionDenied))
 }
 
 /// Returns whether the repository is new.
@@ -151,7 +163,7 @@ pub(crate) async fn remove(job: &Job, repository: &Repository, id: &str) -> Resu
     let restic = Restic::new(job, repository).await?;
     job.begin("removing a former key");
     let call = Call::of(&format!("key remove {id}"));
-    let exit = restic.run_locked(call, PATIENCE).await?;
+    let exit = restic.run_locked(call, SHORT_WAIT).await?;
     exit.success(repository).map(drop)
 }
 

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
 use shoal_proto::error::Failure;
 use shoal_proto::object::backup::Location;
 use shoal_proto::object::backup::order::{Outcome, Repository, Saved};
@@ -13,8 +12,10 @@ use shoal_proto::object::backup::order::{Outcome, Repository, Saved};
 use crate::check::{Data, examine, require_answers, require_sound};
 use crate::damage::{Fault, Findings};
 use crate::folder::{is_id, remove_snapshot};
+use crate::format::Index;
 use crate::job::Job;
-use crate::repository::{BATCH, Restic};
+use crate::reader::Reader;
+use crate::repository::{BATCH, LONG_WAIT, Restic};
 use crate::restic::Call;
 
 /// The node's cache may have sound copies of damaged files. This one ends with the container.
@@ -23,8 +24,6 @@ const FRESH_CACHE: &str = "--cache-dir=/fresh-cache";
 const PACKS_AT_ONCE: usize = 16;
 /// A damaged index hides the damage of its packs until the next round.
 const ROUNDS: usize = 3;
-/// Time for which a step waits for the lock of a backup.
-const PATIENCE: &str = "30m";
 
 /// Snapshots, by the beginnings of their ids.
 #[derive(Default)]
@@ -44,9 +43,10 @@ pub(crate) async fn run(
         return Ok(Outcome::default());
     }
     require_answers(restic, &findings)?;
-    let snapshots = restic.list().await?;
+    let reader = Reader::open(job, repository).await?;
+    let snapshots = reader.snapshots().await?;
     if is_dry_run {
-        return preview(restic, &findings, snapshots).await;
+        return preview(restic, &reader, &findings, snapshots).await;
     }
 
     let mut losses = Losses::default();
@@ -95,6 +95,7 @@ fn unreadable_snapshots(findings: &Findings) -> impl Iterator<Item = String> {
 
 async fn preview(
     restic: &Restic<'_>,
+    reader: &Reader,
     findings: &Findings,
     snapshots: Vec<Saved>,
 ) -> Result<Outcome, Failure> {
@@ -124,7 +125,7 @@ async fn preview(
             Fault::CorruptPack(_) | Fault::CorruptSnapshot(_) | Fault::CorruptBlob(_) => {}
         }
     }
-    let mut blobs = blobs_beyond_the_ends(restic, cut).await?;
+    let mut blobs = blobs_beyond_the_ends(reader, cut).await?;
     blobs.extend(findings.corrupt_blobs.iter().cloned());
 
     // Restic's dry run finds lost folders, but trusts the index about the contents of files.
@@ -149,50 +150,25 @@ async fn preview(
     Ok(outcome)
 }
 
-#[derive(Deserialize)]
-struct Index {
-    packs: Vec<Pack>,
-}
-
-#[derive(Deserialize)]
-struct Pack {
-    id: String,
-    blobs: Vec<Blob>,
-}
-
-#[derive(Deserialize)]
-struct Blob {
-    id: String,
-    offset: u64,
-    length: u64,
-}
-
 /// `sizes` has the packs that are cut off. They have lost their own lists, so only the index files know their blobs.
 async fn blobs_beyond_the_ends(
-    restic: &Restic<'_>,
+    reader: &Reader,
     mut sizes: BTreeMap<&str, u64>,
 ) -> Result<Vec<String>, Failure> {
     let mut lost = Vec::new();
-    if sizes.is_empty() {
-        return Ok(lost);
-    }
-
-    let files = restic.output(&Call::of("list index --no-lock")).await?;
-    for file in files.lines().filter(|line| is_id(line)) {
-        let call = Call::of(&format!("cat index {file} --no-lock"));
-        let index: Index = serde_json::from_str(&restic.output(&call).await?)
-            .map_err(|error| Failure::internal(&error))?;
-        for pack in index.packs {
+    for file in reader.indexes().await? {
+        if sizes.is_empty() {
+            break;
+        }
+        let index = reader.file::<Index>(format!("index/{file}")).await?;
+        for pack in index.into_iter().flat_map(|index| index.packs) {
             if let Some(size) = sizes.remove(pack.id.as_str()) {
                 let beyond = pack
                     .blobs
                     .into_iter()
-                    .filter(|blob| blob.offset + blob.length > size);
+                    .filter(|blob| blob.range().end > size);
                 lost.extend(beyond.map(|blob| blob.id));
             }
-        }
-        if sizes.is_empty() {
-            break;
         }
     }
     Ok(lost)
@@ -252,7 +228,7 @@ async fn mend(
 }
 
 async fn change(restic: &Restic<'_>, words: &str) -> Result<(), Failure> {
-    let exit = restic.run_locked(Call::of(words), PATIENCE).await?;
+    let exit = restic.run_locked(Call::of(words), LONG_WAIT).await?;
     exit.success(restic.repository).map(drop)
 }
 

@@ -10,16 +10,23 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use shoal_proto::error::Failure;
-use shoal_proto::object::backup::order::{Outcome, Repository, Saved};
+use shoal_proto::object::backup::order::{Outcome, Repository};
 use shoal_proto::time::Timestamp;
+use tokio::time::Instant;
 
 use crate::check;
 use crate::job::Job;
+use crate::reader::Reader;
 use crate::restic::{self, Call, DATA, Exit, LOCKED};
 
 /// Earlier versions fill holes, and have no exit codes for the cases that need a cure.
 const OLDEST_VERSION: (u32, u32) = (0, 18);
-const LISTING: Duration = Duration::from_mins(5);
+/// Pause between two tries for the lock. Each try takes half a second of a processor.
+const LOCK_PAUSE: Duration = Duration::from_secs(5);
+/// Time for which a backup waits for the lock of a prune.
+pub(crate) const LONG_WAIT: Duration = Duration::from_mins(30);
+/// Time for which a prune, or a change of the keys, waits for the lock of another run.
+pub(crate) const SHORT_WAIT: Duration = Duration::from_mins(1);
 const INCOMPLETE: i64 = 3;
 /// Number of ids on one command line.
 pub(crate) const BATCH: usize = 1000;
@@ -49,7 +56,7 @@ impl<'a> Restic<'a> {
     }
 
     pub(crate) async fn run(&self, call: &Call<'_>) -> Result<Exit, Failure> {
-        restic::run(self.job, self.repository, call).await
+        Box::pin(restic::run(self.job, self.repository, call)).await
     }
 
     pub(crate) async fn output(&self, call: &Call<'_>) -> Result<String, Failure> {
@@ -74,16 +81,24 @@ impl<'a> Restic<'a> {
     /// Removes the locks that killed runs have left half an hour ago, and waits for the others.
     pub(crate) async fn run_locked(
         &self,
-        mut call: Call<'_>,
-        patience: &str,
+        call: Call<'_>,
+        patience: Duration,
     ) -> Result<Exit, Failure> {
-        let exit = self.run(&call).await?;
-        if exit.code != LOCKED {
-            return Ok(exit);
+        let begin = Instant::now();
+        let step = self.job.status.progress().step;
+        loop {
+            let exit = self.run(&call).await?;
+            if exit.code != LOCKED || begin.elapsed() > patience {
+                return Ok(exit);
+            }
+            // Another run may hold the lock that this one takes for stale.
+            self.run(&Call::of("unlock")).await?;
+            let pause = LOCK_PAUSE.max(begin.elapsed() / 10);
+            self.job
+                .wait("waiting for the lock of another run", pause)
+                .await?;
+            self.job.begin(&step);
         }
-        self.output(&Call::of("unlock")).await?;
-        call.arguments.insert(0, format!("--retry-lock={patience}"));
-        self.run(&call).await
     }
 
     pub(crate) async fn check_version(&self) -> Result<(), Failure> {
@@ -111,16 +126,20 @@ impl<'a> Restic<'a> {
         // A backup of the parent also keeps the owners of the volumes' roots.
         call.arguments.push(DATA.to_owned());
 
-        let exit = self.run_locked(call, "30m").await?;
+        let exit = self.run_locked(call, LONG_WAIT).await?;
         let mut lines = exit
             .output
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok());
         let summary = lines.rfind(|line: &Summary| line.message_type == "summary");
-        if let Some(summary) = summary.as_ref().filter(|_| exit.code == INCOMPLETE) {
-            // The snapshot lacks files, and would pass for the newest good one.
-            self.run_locked(Call::of(&format!("forget {}", summary.snapshot_id)), "30m")
-                .await?;
+        // The snapshot lacks files, and would pass for the newest good one. A gateway never stores it.
+        let is_harmful = exit.code == INCOMPLETE && self.job.socket.is_none();
+        if let Some(summary) = summary.as_ref().filter(|_| is_harmful) {
+            self.run_locked(
+                Call::of(&format!("forget {}", summary.snapshot_id)),
+                LONG_WAIT,
+            )
+            .await?;
         }
         exit.success(self.repository)?;
 
@@ -180,29 +199,6 @@ impl<'a> Restic<'a> {
         Ok(wanted.map(|(_, blobs)| blobs * ZEROS_BYTES).sum())
     }
 
-    /// Returns the id of the repository.
-    pub(crate) async fn open(&self) -> Result<String, Failure> {
-        #[derive(Deserialize)]
-        struct Config {
-            id: String,
-        }
-
-        self.job.begin("opening the repository");
-        let output = self.output(&Call::brief("cat config --no-lock")).await?;
-        let config: Config =
-            serde_json::from_str(&output).map_err(|error| Failure::internal(&error))?;
-        Ok(config.id)
-    }
-
-    pub(crate) async fn list(&self) -> Result<Vec<Saved>, Failure> {
-        self.job.begin("listing the backups");
-        let call = Call {
-            limit: Some(LISTING),
-            ..Call::of("snapshots --json --no-lock")
-        };
-        serde_json::from_str(&self.output(&call).await?).map_err(|error| Failure::internal(&error))
-    }
-
     /// Also removes the data of killed runs.
     pub(crate) async fn forget(&self, snapshots: &[String]) -> Result<(), Failure> {
         self.job.begin("removing old backups");
@@ -210,11 +206,23 @@ impl<'a> Restic<'a> {
             .chunks(BATCH)
             .map(|ids| format!("forget --quiet {}", ids.join(" ")));
         for words in Vec::from_iter(batches.chain(["prune --quiet".to_owned()])) {
-            self.run_locked(Call::of(&words), "1m")
+            self.run_locked(Call::of(&words), SHORT_WAIT)
                 .await?
                 .success(self.repository)?;
         }
-        Ok(())
+
+        // Restic only warns of the files that it cannot delete.
+        let left = Reader::open(self.job, self.repository)
+            .await?
+            .snapshots()
+            .await?;
+        match left.iter().any(|one| snapshots.contains(&one.id)) {
+            true => Err(Failure::conflict(format!(
+                "old backups are still in {}: prune with keys that can delete",
+                self.repository.location
+            ))),
+            false => Ok(()),
+        }
     }
 }
 

@@ -6,21 +6,25 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::OptionFuture;
+use futures::{StreamExt, TryFutureExt};
 use serde::Deserialize;
 use shoal_engine::Engine;
 use shoal_engine::container::{
     AttachOptions, OutputKind, OutputStream, RemoveOptions, WaitCondition,
 };
 use shoal_engine::model::{CreateRequest, InternalFile, Mount};
+use shoal_engine::oom_score::make_yielding;
 use shoal_proto::error::Failure;
 use shoal_proto::object::backup::order::Repository;
 use shoal_proto::object::backup::{Hidden, Location};
 
+use crate::folder::on_own_thread;
 use crate::job::{Job, blocking};
-use crate::room;
+use crate::{room, socket};
 
 /// The folder in the container that has a folder for each volume.
 pub(crate) const DATA: &str = "/data";
@@ -30,6 +34,7 @@ const KEYS: &str = "/run/secrets/keys";
 /// Go trusts all files of this folder, beside the bundle of the image.
 const ROOTS: &str = "/etc/ssl/certs/shoal-node.pem";
 const FOLDER: &str = "/repository";
+const GATEWAY: &str = "/run/gateway";
 const CACHE: &str = "/cache";
 /// Marks the containers, so that a new daemon finds those of the last one.
 const LABEL: &str = "shoal.restic";
@@ -37,7 +42,11 @@ const LABEL: &str = "shoal.restic";
 /// Time in which an interrupted restic removes its lock.
 const GRACE: Duration = Duration::from_secs(10);
 /// Time limit for a small question.
-const ANSWER: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER: Duration = Duration::from_secs(30);
+/// Pause between two looks at the bytes that restic has moved.
+const LOOK: Duration = Duration::from_secs(5);
+/// Restic moves fewer bytes while it hangs, because it renews its lock.
+pub(crate) const IDLE_BYTES: i64 = 64 << 10;
 const LONGEST_OUTPUT_BYTES: usize = 64 << 20;
 /// Restic's messages beyond this size are dropped. The beginning names the damaged files.
 const LONGEST_MESSAGES_BYTES: usize = 16 << 20;
@@ -59,12 +68,6 @@ impl Tail {
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
         self.0.drain(..self.0.len().saturating_sub(Self::BYTES));
-    }
-
-    /// Returns the last line; `None` until its end has come.
-    fn whole_line(&self) -> Option<Cow<'_, str>> {
-        let mut lines = self.0.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n');
-        lines.next().map(String::from_utf8_lossy)
     }
 
     /// Returns the last lines after a colon; nothing if there are none.
@@ -161,27 +164,16 @@ impl Exit {
         String::from_utf8_lossy(&self.messages)
     }
 
-    /// Takes a part of standard error. Fails if restic cannot succeed any more, because it may not end by itself.
+    /// Takes a part of standard error.
     fn take_messages(&mut self, bytes: &[u8], call: &Call<'_>) -> Result<(), Failure> {
         if self.messages.len() < LONGEST_MESSAGES_BYTES {
             self.messages.extend_from_slice(bytes);
         }
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.errors.push(piece);
-            let line = self.errors.whole_line().unwrap_or_default();
-            if call.needs_bucket && line.contains("bucket does not exist") {
-                return Err(Failure::not_found("the bucket does not exist"));
-            }
-            // After it has given up an upload near the end of a run, restic 0.18 can wait for ever, and keeps its lock.
-            let is_upload = line.starts_with("Save(<data/") || line.starts_with("Save(<index/");
-            if is_upload && line.contains(">) failed: ") {
-                let reason = self.errors.after_colon();
-                return Err(Failure::unavailable(format!(
-                    "restic cannot write to the target{reason}"
-                )));
-            }
+        self.errors.push(bytes);
+        match call.needs_bucket && self.has_said("bucket does not exist") {
+            true => Err(Failure::not_found("the bucket does not exist")),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     fn take_line(&mut self, line: &str, counted: Option<&str>) {
@@ -205,9 +197,7 @@ impl Exit {
             WRONG_PASSWORD => Failure::invalid(format!(
                 "the password is wrong for the backups in {location}"
             )),
-            NO_REPOSITORY => Failure::not_found(format!(
-                "{location} has no backups: check the name, and that a folder's disk is mounted"
-            )),
+            NO_REPOSITORY => no_repository(repository),
             _ if self.has_said("maximum number of keys") => Failure::conflict(format!(
                 "{location} has more than the 20 keys that restic tries: remove unused ones with `restic key remove`"
             )),
@@ -219,27 +209,37 @@ impl Exit {
     }
 }
 
+pub(crate) fn no_repository(repository: &Repository) -> Failure {
+    let location = &repository.location;
+    Failure::not_found(format!(
+        "{location} has no backups: check the name, and that a folder's disk is mounted"
+    ))
+}
+
 pub(crate) async fn run(
     job: &Job,
     repository: &Repository,
     call: &Call<'_>,
 ) -> Result<Exit, Failure> {
-    let cache = job.engine.options().data_root.join("backup-cache");
+    let mut cache = job.engine.options().data_root.join("backup-cache");
+    cache.extend(
+        job.socket
+            .iter()
+            .map(|socket| format!("gateway-{}", socket.cache)),
+    );
     tokio::fs::create_dir_all(&cache)
         .await
         .map_err(|error| Failure::internal(&error))?;
-    if let Location::Folder { path, .. } = &repository.location
-        && !tokio::fs::metadata(path)
-            .await
-            .is_ok_and(|found| found.is_dir())
-    {
-        return Err(Failure::not_found(format!(
-            "the folder {path} is missing: check that its disk is mounted"
-        )));
+    if let Location::Folder { path, .. } = &repository.location {
+        let folder = PathBuf::from(path);
+        if !on_own_thread(path, move || folder.is_dir()).await? {
+            return Err(no_repository(repository));
+        }
     }
 
-    let mut request = request(repository, call, cache);
-    if matches!(repository.location, Location::S3 { .. }) {
+    let gateway = job.socket.as_ref().map(|socket| socket.folder.path());
+    let mut request = request(repository, call, cache, gateway);
+    if request.host_config.network_mode == "host" {
         let engine = job.engine.clone();
         let roots = blocking(move || Ok(engine.registry().host_authorities())).await?;
         connect_as_node(
@@ -250,7 +250,7 @@ pub(crate) async fn run(
     }
     let id = job.engine.containers().create(None, request).await?.id;
     let exit = supervise(job, &id, repository, call).await;
-    remove(&job.engine, &id).await;
+    end(&job.engine, id).await;
     exit
 }
 
@@ -268,44 +268,59 @@ async fn supervise(
         ..AttachOptions::default()
     };
     let output = containers.attach(id, options).await?.output;
-    let mut waiting = containers.begin_wait(id, WaitCondition::NextExit)?;
-    containers.start(id).await.map_err(|failure| {
+    let waiting = containers.begin_wait(id, WaitCondition::NextExit)?;
+    let starting = containers.start(id).map_err(|failure| {
+        let image = &repository.image.name;
         Failure::invalid(format!(
-            "cannot run restic from the image {}: {failure}",
-            repository.image.name
+            "cannot run restic from the image {image}: {failure}"
         ))
-    })?;
+    });
+    job.unless_cancelled(starting).await?;
 
     let mut exit = Exit::default();
-    let limit = call.limit.unwrap_or(Duration::MAX);
+    let printed = AtomicI64::new(0);
+    let filled = call.data.first().filter(|_| call.writes_data);
     let guarded = async {
-        let reading = read(job, call, output, &mut exit);
-        let Some((_, folder)) = call.data.first().filter(|_| call.writes_data) else {
-            return reading.await;
-        };
         tokio::select! {
-            ended = reading => ended,
-            failure = room::exhausted(folder) => Err(failure),
+            ended = read(job, call, output, &mut exit, &printed) => ended?,
+            () = watch_bytes(job, id, &printed) => {}
+            Some(failure) = OptionFuture::from(filled.map(|(_, folder)| room::exhausted(folder))) => return Err(failure),
         }
+        Ok(waiting.await.status_code)
     };
-    let reading = tokio::time::timeout(limit, guarded);
-    let stop = match job.cancel.run_until_cancelled(reading).await {
-        Some(Ok(Ok(()))) => {
-            exit.code = waiting.await.status_code;
-            return Ok(exit);
+    let limited = tokio::time::timeout(
+        call.limit.unwrap_or(Duration::MAX),
+        job.unless_cancelled(guarded),
+    );
+    let Ok(code) = limited.await else {
+        let messages = exit.errors.after_colon();
+        return Err(Failure::unavailable(format!(
+            "{} does not answer{messages}",
+            repository.location
+        )));
+    };
+    Ok(Exit {
+        code: code?,
+        ..exit
+    })
+}
+
+/// Notes the progress of a container for ever. Its output is none, because restic also reports while it hangs.
+async fn watch_bytes(job: &Job, id: &str, printed: &AtomicI64) {
+    let mut mark = 0;
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let (containers, id) = (job.engine.containers(), id.to_owned());
+        let Ok(Some(bytes)) = blocking(move || Ok(containers.moved_bytes(&id))).await else {
+            continue;
+        };
+        let bytes = bytes - printed.load(Ordering::Relaxed);
+        if bytes > mark + IDLE_BYTES {
+            job.status.note_work();
+            mark = bytes;
         }
-        Some(Ok(Err(failure))) => failure,
-        Some(Err(_)) => Failure::unavailable(format!(
-            "{} does not answer{}",
-            repository.location,
-            exit.errors.after_colon()
-        )),
-        None => Failure::unavailable("the order was cancelled"),
-    };
-    if containers.kill(id, Some("INT")).await.is_ok() {
-        drop(tokio::time::timeout(GRACE, &mut waiting).await);
+        mark = mark.min(bytes);
     }
-    Err(stop)
 }
 
 async fn read(
@@ -313,11 +328,14 @@ async fn read(
     call: &Call<'_>,
     mut output: OutputStream,
     exit: &mut Exit,
+    printed: &AtomicI64,
 ) -> Result<(), Failure> {
     let mut pending = Vec::new();
     while let Some(frame) = output.next().await.transpose()? {
+        printed.fetch_add(frame.data.len() as i64, Ordering::Relaxed);
         if frame.output == OutputKind::Stderr {
             exit.take_messages(&frame.data, call)?;
+            job.status.note_messages(exit.errors.after_colon());
             continue;
         }
         for piece in frame.data.split_inclusive(|byte| *byte == b'\n') {
@@ -326,7 +344,7 @@ async fn read(
                 let line = std::mem::take(&mut pending);
                 match serde_json::from_slice::<Line>(&line) {
                     Ok(json) if json.message_type == "status" => {
-                        job.advance(json.bytes_done, json.total_bytes)
+                        job.status.advance(json.bytes_done, json.total_bytes)
                     }
                     _ => exit.take_line(&String::from_utf8_lossy(&line), call.counted),
                 }
@@ -340,7 +358,13 @@ async fn read(
     Ok(())
 }
 
-fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRequest {
+/// `gateway` is the folder of the socket that stands for the bucket.
+fn request(
+    repository: &Repository,
+    call: &Call<'_>,
+    cache: PathBuf,
+    gateway: Option<&Path>,
+) -> CreateRequest {
     let bind = |source: &Path, target: String, read_only| Mount {
         kind: "bind".to_owned(),
         source: source.display().to_string(),
@@ -373,6 +397,14 @@ fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRe
     );
 
     let network = match &repository.location {
+        _ if let Some(folder) = gateway => {
+            mounts.push(bind(folder, GATEWAY.to_owned(), true));
+            env.push(format!(
+                "RESTIC_REPOSITORY=rest:http+unix://{GATEWAY}/{}:/",
+                socket::NAME
+            ));
+            "none"
+        }
         Location::Folder { path, .. } => {
             mounts.push(bind(Path::new(path), FOLDER.to_owned(), false));
             env.push(format!("RESTIC_REPOSITORY={FOLDER}"));
@@ -398,20 +430,33 @@ fn request(repository: &Repository, call: &Call<'_>, cache: PathBuf) -> CreateRe
         }
     };
 
+    let mut request = container(repository, call);
+    request.config.env = Some(env);
+    request.internal.files = files;
+    request.host_config.mounts = Some(mounts);
+    network.clone_into(&mut request.host_config.network_mode);
+    request
+}
+
+fn container(repository: &Repository, call: &Call<'_>) -> CreateRequest {
     let mut request = CreateRequest::default();
     request.config.image.clone_from(&repository.image.name);
     request.config.entrypoint = Some(vec!["restic".to_owned()]);
-    request.config.cmd = Some(arguments(&repository.options, call));
-    request.config.env = Some(env);
+    let mut words = arguments(&repository.options, call);
+    // A gateway answers an upload only when the bucket has it.
+    words.extend(
+        repository
+            .gateway
+            .map(|_| "--stuck-request-timeout=2h".to_owned()),
+    );
+    request.config.cmd = Some(words);
     "0:0".clone_into(&mut request.config.user);
     request
         .config
         .labels
         .insert(LABEL.to_owned(), String::new());
-    request.internal.files = files;
     let host = &mut request.host_config;
-    host.mounts = Some(mounts);
-    network.clone_into(&mut host.network_mode);
+    make_yielding(host);
     "none".clone_into(&mut host.log_config.kind);
     // The files keep the owners that they have on the node.
     "host".clone_into(&mut host.userns_mode);
@@ -442,28 +487,32 @@ fn secret(path: &str, text: &str) -> InternalFile {
     }
 }
 
-async fn remove(engine: &Engine, id: &str) {
-    let options = RemoveOptions {
-        force: true,
-        volumes: true,
-        link: false,
-    };
-    if let Err(failure) = engine.containers().remove(id, options).await {
-        tracing::warn!(container = id, %failure, "cannot remove a container of restic");
-    }
+/// Lets restic remove its lock, and removes the container. A process that waits for a hanging disk cannot be killed, so
+/// the removal goes on in the background. The process runs no further instruction after the signal.
+async fn end(engine: &Engine, id: String) {
+    let containers = engine.containers();
+    let ending = tokio::spawn(async move {
+        let interrupting = async {
+            containers.kill(&id, Some("INT")).await?;
+            containers.wait(&id, WaitCondition::NotRunning).await
+        };
+        drop(tokio::time::timeout(GRACE, interrupting).await);
+        let options = RemoveOptions {
+            force: true,
+            volumes: true,
+            link: false,
+        };
+        if let Err(failure) = containers.remove(&id, options).await {
+            tracing::warn!(container = id, %failure, "cannot remove a container of restic");
+        }
+    });
+    drop(tokio::time::timeout(2 * GRACE, ending).await);
 }
 
 /// Ends the containers of an earlier daemon, which would read copies while the next point changes them.
 pub(crate) async fn remove_leftovers(engine: &Engine) {
-    let containers = engine.containers();
-    for id in containers.with_label(LABEL) {
-        if containers.kill(&id, Some("INT")).await.is_ok() {
-            drop(
-                tokio::time::timeout(GRACE, containers.wait(&id, WaitCondition::NotRunning)).await,
-            );
-        }
-        remove(engine, &id).await;
-    }
+    let ids = engine.containers().with_label(LABEL).into_iter();
+    futures::future::join_all(ids.map(|id| end(engine, id))).await;
 }
 
 #[cfg(test)]
@@ -477,26 +526,6 @@ mod tests {
         tail.push(b"Save(<data/1>) failed\nSave(<data/1>) failed\n");
         tail.push(b"{\"message_type\":\"exit_error\",\"message\":\"no space left\\nmain.run\"}\nmain.main\n\t/a.go:1\n");
         assert_eq!(tail.after_colon(), ": Save(<data/1>) failed; no space left");
-    }
-
-    #[test]
-    fn only_an_upload_that_restic_has_given_up_ends_the_call() {
-        let call = Call::of("backup");
-        let harmless = "Save(<data/45d5b9427b>) returned error, retrying after 1s: read failed: EOF\n\
-            Save(<lock/e495eea5cd>) failed: no space left on device\n";
-        let fatal = "Save(<data/45d5b9427b>) failed: no space left on device\n";
-        let later = "a later message\n".repeat(Tail::BYTES);
-
-        for frame_bytes in [1, 7, usize::MAX] {
-            let mut exit = Exit::default();
-            let mut take = |text: &str| {
-                let mut frames = text.as_bytes().chunks(frame_bytes);
-                frames.try_for_each(|frame| exit.take_messages(frame, &call))
-            };
-            take(harmless).unwrap();
-            let failure = take(&format!("{fatal}{later}")).unwrap_err();
-            assert!(failure.message.ends_with(fatal.trim_end()), "{failure}");
-        }
     }
 
     #[test]

@@ -41,25 +41,25 @@ pub(crate) fn described(job: &Job, mut items: Vec<Item>) -> Vec<Item> {
     items
 }
 
-/// Returns the verified and flushed copies. `names` are those in the backup.
+/// Returns the verified and flushed copies. `names` are those in the backup, whose whole size is `bytes`.
 pub(crate) async fn run(
     job: &Job,
     repository: &Repository,
-    snapshot: &str,
+    (snapshot, bytes): (&str, u64),
     names: &[String],
     items: &[Item],
 ) -> Result<Vec<Arc<Spare>>, Failure> {
     let restic = Restic::new(job, repository).await?;
     let names = Vec::from_iter(names.iter().map(String::as_str));
-    let bytes = restic.size(snapshot, &names).await?;
 
     let earlier = job.take(&[Role::Restored], items).await?;
     for_each(items, &earlier, |_, spare| spare.discard()).await?;
     drop(earlier);
     let spares = job.take(&[Role::Restored], items).await?;
     let restoring = async {
-        // Counting the holes takes a further run of restic, which most restores do not need.
-        if room::require(&spares, bytes).await.is_err() {
+        // Measuring takes further runs of restic, which most restores do not need.
+        if bytes == 0 || room::require(&spares, bytes).await.is_err() {
+            let bytes = restic.size(snapshot, &names).await?;
             let bytes = bytes.saturating_sub(restic.holes(snapshot, &names).await?);
             room::at_the_cost_of_shadows(job, &spares, || room::require(&spares, bytes)).await?;
         }

@@ -18,7 +18,7 @@ const WATCH: Duration = Duration::from_millis(50);
 /// Fails unless so many bytes fit beside the reserve of the copies' disk.
 pub(crate) async fn require(spares: &[Arc<Spare>], bytes: u64) -> Result<(), Failure> {
     let spares = spares.to_vec();
-    let fits = move |spare: &Arc<Spare>| require_room(&spare.data, bytes, Reserve::Small);
+    let fits = move |spare: &Arc<Spare>| require_room(&spare.data, bytes, Reserve::Small).map(drop);
     blocking(move || spares.iter().try_for_each(fits).map_err(copy_failure)).await
 }
 

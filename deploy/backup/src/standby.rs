@@ -8,6 +8,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::object::backup::order::{Item, Point};
 
 use crate::job::{Job, begin_change, copy_failure, for_each, system_time, target};
+use crate::shadows;
 
 /// Updates the standby copies, and returns the bytes that have crossed the network.
 ///
@@ -34,18 +35,14 @@ pub(crate) async fn update(job: &Job, point: &Point) -> Result<u64, Failure> {
     Ok(sent_bytes)
 }
 
-/// Receives a point for restic. Returns the shadows, which never count as standby copies.
+/// Receives a point for restic. The shadows of standby copies stay free for their updates.
 pub(crate) async fn borrow(job: &Job, point: &Point) -> Result<Vec<Arc<Spare>>, Failure> {
     let store = job.engine.volumes().store();
-    let is_standby = |item: &&Item| store.spare_mark(Role::Standby, item.mark.id).is_some();
-    let kept = Vec::from_iter(point.items.iter().filter(is_standby).cloned());
-    if !kept.is_empty() {
-        let spares = job.take(&[Role::Shadow, Role::Standby], &kept).await?;
-        let (shadows, standbys) = spares.split_at(kept.len());
-        catch_up(job, &kept, shadows, standbys).await?;
-    }
-
-    let shadows = job.take(&[Role::Shadow], &point.items).await?;
+    let is_standby = |item: &Item| store.spare_mark(Role::Standby, item.mark.id).is_some();
+    let shadows = match point.items.iter().any(is_standby) {
+        true => shadows::take(job, &shadows::seconds_of(&point.items)).await?,
+        false => shadows::take(job, &point.items).await?,
+    };
     fetch(job, point, &shadows, Pass::Repeated).await?;
     Ok(shadows)
 }

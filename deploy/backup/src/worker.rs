@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use shoal_engine::Engine;
-use shoal_engine::volume::{Role, Shadows};
+use shoal_engine::volume::Shadows;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::backup::order::{
@@ -17,15 +18,19 @@ use shoal_proto::object::backup::order::{
 };
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Mark;
+use tokio::net::UnixStream;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::folder::{exchange_keys, mark};
+use crate::gateway::Gateway;
 use crate::job::{Job, Membership, begin_change, blocking, for_each};
 use crate::offer::{Offer, Offered, discard};
+use crate::reader::{Memory, Reader};
 use crate::repository::Restic;
-use crate::{check, files, keys, point, repair, restic, restore_copies, standby};
+use crate::socket::Socket;
+use crate::{check, command, files, keys, point, repair, restic, restore_copies, shadows, standby};
 
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 
@@ -34,6 +39,9 @@ pub struct Worker {
     /// `None` while the node is in no cluster.
     membership: Mutex<Option<Arc<dyn Membership>>>,
     offers: Mutex<BTreeMap<u64, Arc<Offer>>>,
+    /// The sockets of the orders whose buckets a manager serves, by the numbers of their gateways.
+    sockets: Mutex<BTreeMap<u64, Weak<Socket>>>,
+    memory: Arc<Memory>,
     has_tidied: OnceCell<()>,
 }
 
@@ -49,6 +57,8 @@ impl Worker {
             engine,
             membership: Mutex::default(),
             offers: Mutex::default(),
+            sockets: Mutex::default(),
+            memory: Arc::default(),
             has_tidied: OnceCell::new(),
         })
     }
@@ -100,40 +110,108 @@ impl Worker {
             .ok_or_else(|| Failure::unavailable("the source has no order to send this point"))
     }
 
+    fn job(&self) -> Job {
+        Job {
+            engine: self.engine.clone(),
+            membership: self.membership.lock().clone(),
+            cancel: CancellationToken::new(),
+            memory: Arc::clone(&self.memory),
+            socket: None,
+            status: Arc::default(),
+        }
+    }
+
+    /// Takes the keys of a bucket out of an order for a worker. Returns the gateway that has to serve the order in their
+    /// place, under this number; `None` if the order has no keys.
+    pub async fn gateway(
+        &self,
+        mut order: Order,
+        number: u64,
+    ) -> Result<(Order, Option<Gateway>), Failure> {
+        let job = self.job();
+        let _guard = job.cancel.clone().drop_guard();
+        let opening = tokio::spawn(async move {
+            let gateway = Gateway::open(&job, &mut order, number).await?;
+            Ok((order, gateway))
+        });
+        opening.await.map_err(|error| Failure::internal(&error))?
+    }
+
+    /// Waits for the next connection of the restic that uses this gateway.
+    pub async fn accept(&self, gateway: u64) -> Result<UnixStream, Failure> {
+        self.socket(gateway)?.accept().await
+    }
+
+    /// Notes that the gateway has moved data for its order.
+    pub fn note_progress(&self, gateway: u64) -> Result<(), Failure> {
+        self.socket(gateway).map(|socket| socket.status.note_work())
+    }
+
+    fn socket(&self, gateway: u64) -> Result<Arc<Socket>, Failure> {
+        let socket = self.sockets.lock().get(&gateway).and_then(Weak::upgrade);
+        socket.ok_or_else(|| Failure::not_found("the node has no order for this gateway"))
+    }
+
+    fn listen(&self, job: &mut Job, gateway: u64) -> Result<(), Failure> {
+        let mut sockets = self.sockets.lock();
+        sockets.retain(|_, socket| socket.strong_count() > 0);
+        let taken = Vec::from_iter(
+            sockets
+                .values()
+                .filter_map(|one| Some(one.upgrade()?.cache)),
+        );
+        let cache = (0..).find(|number| !taken.contains(number)).unwrap_or(0);
+        let socket = Socket::bind(job, cache).map_err(|error| Failure::internal(&error))?;
+        sockets.insert(gateway, Arc::downgrade(job.socket.insert(Arc::new(socket))));
+        Ok(())
+    }
+
     /// Begins an order. The stream never ends: dropping it cancels the order, and withdraws its offer.
-    pub fn start(self: &Arc<Self>, order: Order) -> BoxStream<'static, Event> {
-        let job = Job::new(self.engine.clone(), self.membership.lock().clone());
+    pub fn start(self: &Arc<Self>, mut order: Order) -> BoxStream<'static, Event> {
+        let mut job = self.job();
+        let gateway = order.repository_mut().and_then(|one| one.gateway);
+        let order = gateway
+            .map_or(Ok(()), |number| self.listen(&mut job, number))
+            .map(|()| order);
         let (sender, result) = oneshot::channel();
         tokio::spawn(Arc::clone(self).work(job.clone(), order, sender));
 
         let state = (job.cancel.clone().drop_guard(), job, result.fuse());
         let events = stream::unfold(state, |(guard, job, mut result)| async move {
             let event = match tokio::time::timeout(SIGN_OF_LIFE, &mut result).await {
-                Ok(ended) => Event::End {
-                    result: ended.unwrap_or_else(|error| Err(Failure::internal(&error))),
-                    pause: job.pause(),
-                    has_found_damage: job.has_found_damage(),
-                },
-                Err(_) => Event::Progress(job.progress()),
+                Ok(ended) => job
+                    .status
+                    .end(ended.unwrap_or_else(|error| Err(Failure::internal(&error)))),
+                Err(_) => Event::Progress(job.status.progress()),
             };
             Some((event, (guard, job, result)))
         });
         events.boxed()
     }
 
+    /// An order without progress fails at once, even if its work cannot end.
     async fn work(
         self: Arc<Self>,
         job: Job,
-        order: Order,
+        order: Result<Order, Failure>,
         sender: oneshot::Sender<Result<Outcome, Failure>>,
     ) {
         self.tidy().await;
-        let result = Box::pin(self.perform(&job, order)).await;
-        let offered = result
-            .as_ref()
-            .ok()
-            .and_then(|outcome| Some(outcome.point.as_ref()?.ticket));
-        drop(sender.send(result));
+        let ticket_of =
+            |result: &Result<Outcome, Failure>| Some(result.as_ref().ok()?.point.as_ref()?.ticket);
+        let mut performing = Box::pin(async { self.perform(&job, order?).await });
+        let offered = tokio::select! {
+            result = &mut performing => {
+                let ticket = ticket_of(&result);
+                drop(sender.send(result));
+                ticket
+            }
+            failure = job.status.stalled() => {
+                drop(sender.send(Err(failure)));
+                job.cancel.cancel();
+                ticket_of(&performing.await)
+            }
+        };
         if let Some(ticket) = offered {
             job.cancel.cancelled().await;
             self.offers.lock().remove(&ticket);
@@ -175,17 +253,19 @@ impl Worker {
             } => outcome.id = (keys::find(job, &repository, &password).await?).unwrap_or_default(),
             Order::RemoveKey { repository, id } => keys::remove(job, &repository, &id).await?,
             Order::Keys { path, files } => outcome.files = exchange_keys(&path, files).await?,
-            Order::Open(repository) => {
-                outcome.id = Restic::new(job, &repository).await?.open().await?
-            }
+            Order::Open(repository) => Reader::open(job, &repository)
+                .await?
+                .id()
+                .clone_into(&mut outcome.id),
             Order::Mark {
                 path,
                 token,
                 writes,
             } => mark(&path, &token, writes).await?,
             Order::List(repository) => {
-                outcome.snapshots = Restic::new(job, &repository).await?.list().await?
+                outcome.snapshots = Reader::open(job, &repository).await?.snapshots().await?
             }
+            Order::Measure(names) => return shadows::measure(job, &names).await,
             Order::Check {
                 repository,
                 reads_data,
@@ -212,8 +292,14 @@ impl Worker {
         let Restore { at, stays, .. } = order;
         let (names, items): (Vec<_>, Vec<_>) = order.items.into_iter().unzip();
         let items = restore_copies::described(job, items);
-        let spares =
-            restore_copies::run(job, &order.repository, &order.snapshot, &names, &items).await?;
+        let spares = restore_copies::run(
+            job,
+            &order.repository,
+            (&order.snapshot, order.bytes),
+            &names,
+            &items,
+        )
+        .await?;
         if stays {
             for_each(&items, &spares, move |_, spare| spare.finish(at)).await?;
         }
@@ -258,7 +344,7 @@ impl Worker {
         now: Timestamp,
     ) -> Result<Outcome, Failure> {
         let begin = Instant::now();
-        let spares = job.take(&[Role::Shadow], &items).await?;
+        let spares = shadows::take(job, &items).await?;
         let folder = spares
             .first()
             .ok_or_else(|| Failure::invalid("the order names no data"))?
@@ -275,10 +361,16 @@ impl Worker {
                 outcome.anonymous = blocking(move || Ok(containers.anonymous_data(&tasks))).await?;
                 outcome.sizes.iter().sum()
             }
+            Source::Bind { path, pause_limit } => {
+                (outcome.sizes, moment) =
+                    point::of_bind(job, Path::new(&path), (&items, &spares), pause_limit).await?;
+                outcome.sizes.iter().sum()
+            }
             Source::Output { task, command } => {
                 for_each(&items, &spares, begin_change).await?;
-                let made = files::of_command(job, task, &command, &folder).await;
-                made.inspect_err(|_| discard(spares.clone()))?
+                let made = command::run(job, task, &command, &folder).await;
+                outcome = made.inspect_err(|_| discard(spares.clone()))?;
+                outcome.bytes
             }
             Source::State { write, images } => {
                 for_each(&items, &spares, begin_change).await?;

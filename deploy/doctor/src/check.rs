@@ -173,6 +173,10 @@ checks! {
          write its data";
 
     // Volumes
+    BACKUP_VOLUME = "backup-volume", Warning,
+        "a volume has no backup, because no target saves it";
+    BACKUP_PENDING = "backup-pending", Note,
+        "a new volume has no backup yet: the first one begins within three minutes";
     BACKUP_PASSWORD = "backup-password", Error,
         "the password of a backup target is the first line of a PEM file, which everybody knows";
     BACKUP_PASSWORD_CHANGE = "backup-password-change", Warning,

@@ -1,6 +1,7 @@
 //! The checks that need the cluster's store, or the answers of several nodes.
 
 mod answer;
+mod backup_gaps;
 mod backup_passwords;
 mod boot;
 mod clocks;
@@ -26,6 +27,7 @@ use shoal_proto::spec::{ClusterSpec, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 pub use self::answer::{Answer, FailedDial};
+pub use self::backup_gaps::Unsaved;
 pub use self::backup_passwords::PasswordFault;
 pub use self::boot::Boot;
 pub use self::clocks::Offset;
@@ -55,6 +57,7 @@ pub struct Cluster {
     pub boot: Option<Boot>,
     /// By the name of the backup target.
     pub backup_passwords: BTreeMap<String, PasswordFault>,
+    pub unsaved: Vec<Unsaved>,
     /// The faults that the manager has found in its store.
     pub troubles: Vec<Finding>,
     /// Whether all dials of an address have succeeded.
@@ -158,6 +161,7 @@ impl Cluster {
         findings.extend(services::check(self));
         findings.extend(memory::check(self));
         findings.extend(self.crowded.iter().map(crowding::check));
+        findings.extend(self.unsaved.iter().map(backup_gaps::check));
         findings.extend(self.backup_passwords.iter().map(backup_passwords::check));
 
         // The check of a path has more facts. Either end may report its fault, so the objects need not be equal.

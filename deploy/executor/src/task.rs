@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use shoal_agent::assignments::Dependencies;
 use shoal_agent::executor::{Controller, End, Exit, Observed};
 use shoal_engine::Engine;
@@ -505,6 +506,24 @@ impl Controller for TaskController {
 
     fn kills_at_limit(&self) -> Option<watch::Receiver<u64>> {
         self.shared.engine.kills_at_limit(&self.id)
+    }
+
+    fn pause_changes(&self, is_paused: bool) -> BoxFuture<'static, ()> {
+        let state = self.shared.engine.containers().watch_state(&self.id);
+        let other = if is_paused {
+            Phase::Running
+        } else {
+            Phase::Paused
+        };
+        Box::pin(async move {
+            let changed = move |phase, _| (phase == other).then_some(());
+            if let Ok(mut state) = state
+                && state.until(changed).await.is_some()
+            {
+                return;
+            }
+            std::future::pending().await
+        })
     }
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {

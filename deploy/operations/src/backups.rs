@@ -6,6 +6,7 @@
 
 mod catalog;
 mod commands;
+mod default_target;
 mod keys;
 mod password;
 mod restore_request;

@@ -39,7 +39,7 @@ impl Outside for RealOutside {
     ) -> Result<Events, Failure> {
         match node == manager.node_id() {
             true => Ok(start_here(&self.worker, order)),
-            false => orders::start_there(manager, node, order).await,
+            false => orders::start_there(&self.worker, manager, node, order).await,
         }
     }
 

@@ -54,7 +54,7 @@ use crate::store::change::TaskPatch;
 use crate::store::draft::Draft;
 use crate::store::plan::Due;
 use crate::store::plan::SlotKey;
-use crate::volumes::awaited_restore;
+use crate::volumes::{awaited_restore, census};
 pub(crate) use balance::{Vacancy, balance, vacancy};
 pub use exclusion::Exclusion;
 pub(crate) use exclusion::exclusions;
@@ -206,6 +206,20 @@ fn place_by_volumes<'a>(
     needs: &Needs,
     mut tasks: Vec<&'a Arc<Task>>,
 ) -> Vec<&'a Arc<Task>> {
+    let has_volumes = tasks.iter().any(|task| draft.store.may_be_tied(task));
+    if has_volumes && let Some((node, end)) = census::awaited(&draft.store, draft.now, draft.tenure)
+    {
+        let reason = format!(
+            "waiting up to two minutes after the recovery, because {} has not reported its volumes yet",
+            draft.store.node_name(node)
+        );
+        let store = draft.store.clone();
+        for task in tasks.extract_if(.., |task| store.begins_volume(task)) {
+            draft.wake(Due::Placement, end);
+            explain_to(draft, task, &reason);
+        }
+    }
+
     tasks.retain(|task| !home::claims(draft, cluster, needs, task));
     if let Some(mut gathering) = tasks
         .first()

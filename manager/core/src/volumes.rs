@@ -5,6 +5,7 @@
 //! To see how a volume places a task, read `proto/src/volume.rs`, this module, and then `agent/src/volumes.rs`. Moves
 //! are planned in `data/mover.rs`.
 
+pub(crate) mod census;
 pub(crate) mod decide;
 pub(crate) mod moves;
 pub(crate) mod names;

@@ -19,7 +19,7 @@ pub use self::check::{check, compare, repair};
 pub use self::nodes::{Ended, Nodes, follow, repository, repository_id, target_in};
 pub use self::reporter::Reporter;
 pub use self::restore_orders::{Found, restore, try_out};
-pub use self::run::{STATE, perform, pseudo_item, size};
+pub use self::run::{STATE, perform, prune, pseudo_item, size};
 pub use self::tags::{output_name, snapshot, snapshots};
 use super::{Duty, Work, once, write};
 

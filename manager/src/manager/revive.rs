@@ -350,7 +350,7 @@ fn write_group(
         autolock::keep_key(&mut changes, key.as_ref());
     }
     if replaces.is_some() {
-        roots::adapt_backup(&mut changes, present);
+        roots::adapt_backup(&mut changes, state.store.version(), present);
         release_old_level(&mut changes);
     }
     state.store.apply(version, now, &changes)?;

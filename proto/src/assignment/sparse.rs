@@ -90,7 +90,7 @@ sparse_fields! {
     TaskStatus:
     state, timestamp, message, error, container => Sparse, ports, listens, cause, cause_since,
     has_shared_volumes, shared_mounts, is_interrupted, is_imported, restarts, first_run, is_out_of_service,
-    is_shortage, is_starving, found, halt
+    is_shortage, is_starving, found, halt, is_paused
 }
 sparse_fields! {
     ContainerStatus:

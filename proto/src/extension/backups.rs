@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use super::row::{Allowed, Extension, Flag, Group, parse_duration};
 use crate::spec::{Retention, ServiceSpec};
+use crate::syntax::boolean;
 
 pub const BACKUP: &str = "shoal.backup";
+pub const BACKUP_BINDS: &str = "shoal.backup-binds";
 pub const BACKUP_COMMAND: &str = "shoal.backup-command";
 pub const BACKUP_KEEP: &str = "shoal.backup-keep";
 pub const BACKUP_PAUSE: &str = "shoal.backup-pause";
@@ -18,15 +20,27 @@ pub(super) const GROUP: Group<ServiceSpec> = Group {
     rows: &[
         Extension {
             label: BACKUP,
-            help: "Back up the volumes to this target ('' for none)",
+            help: "Back up the volumes to this target, or to none",
             flag: Flag::Text("TARGET"),
-            values: "the name of a backup target",
-            default: "none",
+            values: "the name of a backup target, or none",
+            default: "the target that saves all services",
             example: "offsite",
             is_secret: false,
             deployer: Allowed::Any,
             set: |spec, text| set_text(&mut spec.backup.target, text),
             reset: |spec| spec.backup.target = None,
+        },
+        Extension {
+            label: BACKUP_BINDS,
+            help: "Back up the writable binds, too",
+            flag: Flag::Switch,
+            values: "true or false",
+            default: "true if the service names a target and has no backup command",
+            example: "true",
+            is_secret: false,
+            deployer: Allowed::Any,
+            set: |spec, text| boolean::parse(text).map(|is_on| spec.backup.has_binds = Some(is_on)),
+            reset: |spec| spec.backup.has_binds = None,
         },
         Extension {
             label: BACKUP_SCHEDULE,

@@ -1,6 +1,7 @@
 //! The settings that the previous release lacks, and their treatment at its level.
 
 use super::VOLUME_SHARE;
+use super::backups::BACKUP_BINDS;
 use super::routes::ROUTE_FORWARDED_HOST;
 use crate::level::{FIRST_LEVEL, Feature};
 
@@ -34,6 +35,7 @@ impl Below {
             VOLUME_SHARE,
             Self::RefusedIfNew(Feature::Data, OldLabel::Renamed),
         ),
+        (BACKUP_BINDS, Self::Warns(Feature::Backups)),
         (ROUTE_FORWARDED_HOST, Self::Waits(Feature::ForwardedHost)),
     ];
 

@@ -107,6 +107,18 @@ pub struct Target {
     /// Restic's extended options, each as `KEY=VALUE`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: Vec<String>,
+    /// Whether the bucket's keys cannot delete backups. The cluster then never prunes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_append_only: bool,
+}
+
+/// The target of the services that name none. The name outlasts the target, which may be added again with new keys.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DefaultTarget {
+    pub name: String,
+    /// The volumes whose nodes had no room for their shadows.
+    pub skipped: BTreeSet<VolumeId>,
 }
 
 impl Target {
@@ -126,6 +138,7 @@ impl Target {
             repository_id: String::new(),
             checks: Checks::default(),
             options: Vec::new(),
+            is_append_only: false,
         }
     }
 }
@@ -145,7 +158,7 @@ pub struct Protection {
     /// Times of the last trial restores, by the id of the snapshot.
     #[serde(skip_serializing_if = "is_default")]
     pub trials: BTreeMap<String, Timestamp>,
-    /// Mount points of the anonymous volumes whose data a user does not want saved.
+    /// Mount points of the anonymous volumes, and sources of the binds, whose data a user does not want saved.
     #[serde(skip_serializing_if = "is_default")]
     pub accepted_paths: BTreeSet<String>,
 }
@@ -211,6 +224,9 @@ pub struct Contents {
     pub emptied: BTreeSet<String>,
     /// Mount points of the anonymous volumes that had data.
     pub anonymous: BTreeSet<String>,
+    /// Whether a pipe in the command could have hidden a failure, because the shell lacks `pipefail`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_blind_pipe: bool,
 }
 
 impl Contents {
@@ -239,6 +255,8 @@ pub enum BackupRequest {
         target: Box<Target>,
     },
     RemoveTarget(String),
+    /// Chooses the target of the services that name none. `None` ends their backups.
+    SetDefault(Option<DefaultTarget>),
     /// Names the place from which the cluster was restored, which may differ from that in the backup.
     RelocateTarget {
         name: String,
@@ -287,6 +305,18 @@ pub enum PasswordStep {
     Added,
     /// The password no longer opens the repository.
     Removed,
+}
+
+/// The reason why a volume in use has no backup, although that is no problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Omission {
+    /// The volume is new.
+    NotYet,
+    NoTarget,
+    /// See [`Volume::fits_shadow`].
+    NoShadow,
+    /// See [`DefaultTarget::skipped`].
+    NoRoom,
 }
 
 /// The end of a run.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::backup::Target;
+use super::backup::{DefaultTarget, Target};
 use super::certificate::RouteKeys;
 use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::id::{ClusterId, NodeId};
@@ -55,6 +55,9 @@ pub struct Cluster {
     pub first_level: u32,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backup_targets: BTreeMap<String, Target>,
+    /// `None` if only the services that name a target have backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_target: Option<DefaultTarget>,
     /// The retentions that admins have set, by the service's name in lower case. They outlast their services, as the
     /// backups do.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -88,6 +91,9 @@ pub struct Recovery {
     /// Version of the store at the new start. It is higher than every version before, so the latest of
     /// two recoveries is the one with the higher version.
     pub version: u64,
+    /// Version of the state from which the recovery began; 0 if it is not stored.
+    #[serde(skip_serializing_if = "crate::codec::is_default")]
+    pub base_version: u64,
     /// The other managers at that time, which are no members any more, each with the address of its
     /// cluster port.
     pub former_managers: BTreeMap<NodeId, SocketAddr>,

@@ -180,6 +180,9 @@ pub struct Node {
     /// `None` until the node has reported a key for an encrypted network. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<TunnelEnd>,
+    /// Version of the last recovery after which the node has reported its volumes; `None` if there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reported_after: Option<u64>,
 }
 
 impl Node {

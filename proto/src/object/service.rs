@@ -164,6 +164,8 @@ pub struct Inherited {
     pub leaves_shares: bool,
     /// Whether the default affinity is `preferred`, with which a standby copy takes over.
     pub promotes_standby: bool,
+    /// Whether the backups leave out the binds, although the service names a target.
+    pub omits_binds: bool,
 }
 
 impl Service {

@@ -111,6 +111,9 @@ pub struct TaskStatus {
     /// `None` unless a person has ended the task by stopping, killing or removing its container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
+    /// Whether the container of the running task is paused. The short freeze for a backup is no pause.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_paused: bool,
 }
 
 /// The course of a task that was stopped from outside the cluster.

@@ -81,7 +81,7 @@ pub enum VolumeKind {
     Named,
     /// The node has made it for this path of a container, and its slot owns it.
     Unnamed(String),
-    /// The name is the path of a folder or a file of the node. It neither moves nor is saved.
+    /// The name is the path of a folder or a file of the node. It never moves, and has no standby copies.
     Bind,
 }
 
@@ -91,7 +91,15 @@ impl Volume {
         !self.is_of_plugin && self.kind != VolumeKind::Bind
     }
 
-    /// Returns whether backups and standby copies are meant to have the volume.
+    /// Returns whether a shadow can hold the data. Plugins, options and shares mount file systems of their own.
+    pub fn fits_shadow(&self) -> bool {
+        match self.kind {
+            VolumeKind::Bind => self.storage != Storage::Shared,
+            _ => self.storage == Storage::Folder && !self.is_of_plugin,
+        }
+    }
+
+    /// Returns whether backups and standby copies can replace the volume.
     pub fn can_be_saved(&self) -> bool {
         self.storage != Storage::Shared && self.kind != VolumeKind::Bind
     }
@@ -144,6 +152,20 @@ impl Volume {
     pub fn is_left(&self) -> bool {
         self.users.iter().any(|user| user.usage == Usage::Left)
     }
+}
+
+/// Returns the name that a volume has in backups. That of a bind has no `_`, so it belongs to no stack.
+pub fn saved_name(name: &str) -> String {
+    if !name.starts_with('/') {
+        return name.to_owned();
+    }
+
+    let plain = |letter: char| match letter.is_ascii_alphanumeric() {
+        true => letter,
+        false => '-',
+    };
+    let path = String::from_iter(name.chars().take(64).map(plain));
+    format!("bind{path}-{:.6}", VolumeId::of(name).to_string())
 }
 
 /// The worth of a volume's data.

@@ -13,7 +13,7 @@ const DEFAULT_COPY_PERIOD: Duration = Duration::from_mins(15);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupSpec {
-    /// Name of the target; `None` if the service has no backups.
+    /// Name of the target, or [`Self::NO_TARGET`]. Read it by `Store::target_of`, which knows the cluster's default.
     pub target: Option<String>,
     pub schedule: Option<String>,
     pub keep: Option<Retention>,
@@ -23,18 +23,17 @@ pub struct BackupSpec {
     /// Number of standby copies.
     pub copies: u8,
     pub copy_period: Option<Duration>,
+    /// Whether the binds are saved, too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_binds: Option<bool>,
 }
 
 impl BackupSpec {
+    /// Keeps a service out of the target that saves all services.
+    pub const NO_TARGET: &str = "none";
+
     pub fn is_default(&self) -> bool {
         *self == Self::default()
-    }
-
-    pub const fn cover(&self) -> Cover {
-        Cover {
-            backups: self.target.is_some(),
-            copies: self.copies > 0,
-        }
     }
 
     pub fn pause_limit(&self) -> Duration {

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_doctor::cluster::{
     Boot, Cluster, Crowded, MAX_SERVICE_PORTS, Manager, Node, Outcome, Overlay, PasswordFault,
-    Service,
+    Service, Unsaved,
 };
 use shoal_doctor::{Finding, Object, Severity, Validity};
 use shoal_kit::identity::certificates;
 use shoal_manager::MemberStatus;
+use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::network::{encryption, routes};
 use shoal_manager_core::report::{boot, doctor, trouble};
 use shoal_manager_core::services::crowding::Crowding;
@@ -41,6 +42,7 @@ impl View {
             overlays: overlays.map(|one| self.overlay(one)).collect(),
             services: self.store.services().map(|one| self.service(one)).collect(),
             troubles: self.troubles(),
+            unsaved: self.unsaved(),
             ..Cluster::default()
         };
 
@@ -60,6 +62,15 @@ impl View {
             cluster.data_path_port = stored.pools.data_path_port;
         }
         cluster
+    }
+
+    fn unsaved(&self) -> Vec<Unsaved> {
+        let all = soundness::omissions(&self.store).map(|(volume, service, reason)| Unsaved {
+            service: service.spec.name.clone(),
+            volume: format!("{} on {}", volume.title(), volume.node_name),
+            reason,
+        });
+        all.collect()
     }
 
     fn troubles(&self) -> Vec<Finding> {

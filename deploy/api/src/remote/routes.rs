@@ -8,12 +8,15 @@ use shoal_kit::byte_stream::ByteStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{admission, evidence, task};
+use super::{admission, evidence, splice, task};
 use crate::access::{Caller, Peer};
 use crate::audit;
 use crate::context::Context;
 use crate::doctor;
-use crate::response::empty;
+use crate::error::ApiError;
+use crate::hijack::{self, RAW_STREAM};
+use crate::request::Request;
+use crate::response::{Answer, empty, json};
 use crate::router::{Router, route};
 use crate::routes::{advisories, exposure, signatures, software, usage};
 use crate::server::{Server, Transport, serve_connection};
@@ -45,6 +48,8 @@ fn router() -> Router<Context> {
         route!(GET "/doctor", AdminRead => doctor::answer),
         route!(GET "/volumes/usage", Read => volumes::measure),
         route!(POST "/backups/orders", Admin => backups::obey),
+        route!(POST "/backups/gateways/{id}", Admin => connect_restic),
+        route!(POST "/backups/gateways/{id}/progress", Admin => note_progress),
         route!(GET "/stats", Read => usage::measure_tasks),
         route!(GET "/usage", Read => usage::measure_node),
         route!(GET "/services/{id}/ended-logs", ReadLogs => logs::ended::list),
@@ -52,6 +57,26 @@ fn router() -> Router<Context> {
         route!(GET "/services/{id}/requests", Read => usage::recall_requests),
         route!(GET "/requests", Read => usage::count_requests),
     ])
+}
+
+/// Answers when the restic of an order connects to its gateway, and hands that connection to the manager.
+async fn connect_restic(context: Arc<Context>, request: Request) -> Answer {
+    let invalid = || ApiError::invalid("the request needs a number, and the header `Upgrade: tcp`");
+    let (gateway, upgrade) = request
+        .id()
+        .parse()
+        .ok()
+        .zip(request.upgrade)
+        .ok_or_else(invalid)?;
+    let restic = context.operations.backups.worker.accept(gateway).await?;
+    Ok(hijack::take_over(RAW_STREAM, upgrade, |manager| {
+        splice::bytes(manager, restic)
+    }))
+}
+
+async fn note_progress(context: Arc<Context>, request: Request) -> Answer {
+    let gateway = request.id().parse().unwrap_or_default();
+    json(&context.operations.backups.worker.note_progress(gateway)?)
 }
 
 impl Transport for ByteStream {

@@ -112,7 +112,8 @@ pub(crate) async fn remove_target(context: Arc<Context>, request: Request) -> An
     if let Some(target) = used.filter(|_| !request.query.flag("force")) {
         let services = target.services.join(", ");
         return Err(Failure::conflict(format!(
-            "the backups of {services} go to {name}: change their shoal.backup first, or use --force"
+            "the backups of {services} go to {name}: change their shoal.backup or the target's --all-services first, \
+             or use --force"
         ))
         .into());
     }
@@ -144,10 +145,32 @@ pub(crate) async fn run_target(context: Arc<Context>, request: Request) -> Answe
     Ok(run(context, cluster, subjects))
 }
 
-pub(crate) async fn prune(context: Arc<Context>, request: Request) -> Answer {
+/// The body may have stronger keys of the bucket.
+pub(crate) async fn prune(context: Arc<Context>, mut request: Request) -> Answer {
+    let keys: BackupAccess = request.json_or_default().await?;
     let cluster = Cluster::open(&context).await?;
-    let subjects = Backups::subjects_of_target(&cluster, request.id(), Chore::Prune)?;
-    Ok(run(context, cluster, subjects))
+    let name = request.id().to_owned();
+    Backups::subjects_of_target(&cluster, &name, Chore::Prune)?;
+    Ok(reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .prune(cluster.manager(), &name, keys, &reporter)
+            .await
+    }))
+}
+
+pub(crate) async fn update_target(context: Arc<Context>, request: Request) -> Answer {
+    let missing = || ApiError::invalid("the parameter \"allServices\" is missing");
+    request.query.get("allServices").ok_or_else(missing)?;
+    let is_default = request.query.flag("allServices");
+    let cluster = Cluster::open(&context).await?;
+    let name = request.id().to_owned();
+    Ok(reporting(|reporter| async move {
+        let backups = &context.operations.backups;
+        backups
+            .set_default(cluster.manager(), &name, is_default, &reporter)
+            .await
+    }))
 }
 
 pub(crate) async fn check(context: Arc<Context>, request: Request) -> Answer {

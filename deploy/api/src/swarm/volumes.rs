@@ -14,8 +14,8 @@ use shoal_operations::volumes::{Measurements, Sizes, drain};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::Volume;
 use shoal_proto::object::backup::BackupRequest;
+use shoal_proto::object::{Volume, VolumeKind, saved_name};
 
 use super::access::Cluster;
 use super::{backups, find};
@@ -116,16 +116,18 @@ pub(crate) async fn forget(context: Arc<Context>, request: Request) -> Answer {
 }
 
 /// Returns the volume of a name that a service uses. One that the cluster does not know has only its name.
+/// A bind has the name that its backups have.
 fn for_restore(cluster: &Cluster, name: &str, node: Option<&str>) -> Result<Arc<Volume>, ApiError> {
-    if cluster.volumes_named(name).next().is_some() {
-        let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
-        return selection::one(cluster, name, node, is_used);
+    let is_used = |volume: &Volume| cluster.slots_of_volume(volume).next().is_some();
+    let mut volume = match cluster.volumes_named(name).next() {
+        Some(_) => selection::one(cluster, name, node, is_used)?,
+        None => Arc::default(),
+    };
+    Arc::make_mut(&mut volume).name = saved_name(name);
+    if name.starts_with('/') {
+        Arc::make_mut(&mut volume).kind = VolumeKind::Bind;
     }
-
-    Ok(Arc::new(Volume {
-        name: name.to_owned(),
-        ..Volume::default()
-    }))
+    Ok(volume)
 }
 
 /// The parameter `with` names further volumes of the same backup, and `as` their new names, with commas between them.

@@ -7,8 +7,11 @@ pub(crate) mod password;
 mod restore;
 mod target;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
-use shoal_api_types::Backup;
+use shoal_api_types::{Backup, BackupAccess};
+use shoal_cli_client::Request;
 use shoal_cli_client::context::Context;
 use shoal_cli_client::escape;
 use shoal_proto::time::Timestamp;
@@ -95,6 +98,9 @@ struct CheckArgs {
 #[command(after_help = "Example:
   shoal backup prune offsite")]
 struct PruneArgs {
+    /// File with keys of the bucket that can delete, for this run only
+    #[arg(long, value_name = "FILE", requires = "target")]
+    keys_file: Option<PathBuf>,
     /// Target name; the default is all targets
     target: Vec<String>,
 }
@@ -134,10 +140,21 @@ impl BackupArgs {
         match self.command {
             BackupCommand::Accept(args) => args.run(context).await,
             BackupCommand::Check(args) => {
-                on_targets(context, args.target, "check", args.read_data).await
+                on_targets(context, args.target, "check", |request| {
+                    request.query_if("readData", args.read_data)
+                })
+                .await
             }
             BackupCommand::Ls(args) => args.run(context).await,
-            BackupCommand::Prune(args) => on_targets(context, args.target, "prune", false).await,
+            BackupCommand::Prune(args) => {
+                let mut keys = BackupAccess::default();
+                access::read_keys(&mut keys, args.keys_file.as_deref())?;
+                let keys = serde_json::to_value(keys)?;
+                on_targets(context, args.target, "prune", |request| {
+                    request.body(keys.clone())
+                })
+                .await
+            }
             BackupCommand::Repair(args) => args.run(context).await,
             BackupCommand::Try(args) => args.run(context).await,
             BackupCommand::Restore(args) => args.run(context).await,
@@ -148,11 +165,11 @@ impl BackupArgs {
 }
 
 /// Without names, it takes all targets.
-async fn on_targets(
-    context: &Context,
+async fn on_targets<'a>(
+    context: &'a Context,
     mut names: Vec<String>,
     verb: &str,
-    reads_data: bool,
+    complete: impl Fn(Request<'a>) -> Request<'a>,
 ) -> anyhow::Result<()> {
     if names.is_empty() {
         let ready = target::all(context)
@@ -171,7 +188,7 @@ async fn on_targets(
         let request = context
             .client
             .post(format!("{}/{verb}", target::path(&name)));
-        failures.keep(follow(request.query_if("readData", reads_data)).await);
+        failures.keep(follow(complete(request)).await);
     }
     failures.finish()
 }
@@ -179,7 +196,10 @@ async fn on_targets(
 impl RunArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         if self.service.is_empty() {
-            return on_targets(context, Vec::from_iter(self.target), "run", false).await;
+            return on_targets(context, Vec::from_iter(self.target), "run", |request| {
+                request
+            })
+            .await;
         }
         let mut failures = Failures::default();
         for name in self.service {

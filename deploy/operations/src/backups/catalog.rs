@@ -7,6 +7,7 @@ use shoal_manager::duty::backups::{Reporter, snapshots, target_in};
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
+use shoal_proto::object::saved_name;
 
 use super::Backups;
 use crate::rights::Caller;
@@ -60,7 +61,7 @@ impl Backups {
         let mut all = try_join_all(names.into_iter().map(list)).await?.concat();
         let name = &selection.name;
         all.retain(|(_, one)| {
-            name.is_empty() || one.service == *name || one.volumes.contains_key(name)
+            name.is_empty() || one.service == *name || one.volumes.contains_key(&saved_name(name))
         });
         all.retain(|(_, one)| is_visible(caller, store, one));
         // Only the backups of one cluster have an order that needs no clock.
@@ -96,7 +97,13 @@ fn shown(store: &Store, target: String, snapshot: Snapshot) -> Backup {
         slot: if is_state {
             String::new()
         } else {
-            snapshot.part
+            // The part of a bind also has its name.
+            snapshot
+                .part
+                .split('.')
+                .next()
+                .unwrap_or_default()
+                .to_owned()
         },
         volumes: snapshot.volumes.into_keys().filter(|_| !is_state).collect(),
         size_bytes: snapshot.bytes,

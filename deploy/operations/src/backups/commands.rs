@@ -1,15 +1,17 @@
 //! The runs and checks that a user asks for.
 
+use shoal_api_types::BackupAccess;
 use shoal_manager::ManagerHandle;
-use shoal_manager::duty::backups::{Reporter, check, perform, repair, target_in};
+use shoal_manager::duty::backups::{Reporter, check, perform, prune, repair, target_in};
 use shoal_manager_core::data::backups::{self, Subject};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::backup::Chore;
 use shoal_proto::object::backup::check::Extent;
+use shoal_proto::object::backup::{Chore, Location};
 
 use super::Backups;
+use super::target::location;
 use crate::rights::{Caller, check_backup};
 
 impl Backups {
@@ -32,7 +34,7 @@ impl Backups {
         });
         if subjects.is_empty() {
             return Err(Failure::conflict(
-                "the service has nothing to back up: it needs --backup TARGET, and a task that has started",
+                "the service has nothing to back up: it needs a target, and a task with data that has started",
             ));
         }
         Ok(subjects)
@@ -54,6 +56,37 @@ impl Backups {
         let mut subjects = Subject::all(store);
         subjects.retain(|one| one.target == name && one.chore == chore);
         Ok(subjects)
+    }
+
+    /// Prunes now. `keys` may have stronger keys of the bucket, which serve only this run.
+    pub async fn prune(
+        &self,
+        manager: &ManagerHandle,
+        name: &str,
+        mut keys: BackupAccess,
+        reporter: &Reporter,
+    ) -> Result<(), Failure> {
+        let store = manager.read().await?;
+        let subjects = Self::subjects_of_target(&store, name, Chore::Prune)?;
+        let mut target = target_in(&store, name)?.clone();
+        match (&target.location, keys.access_key_id.reveal()) {
+            (_, "") if target.is_append_only => {
+                return Err(Failure::conflict(format!(
+                    "the keys of {name} cannot delete: give stronger ones with --keys-file"
+                )));
+            }
+            (_, "") => return self.run_now(manager, &subjects, reporter).await,
+            (Location::S3 { region, .. }, _) => keys.region.clone_from(region),
+            (Location::Folder { .. }, _) => {
+                return Err(Failure::invalid(format!(
+                    "{name} is a folder, which has no keys"
+                )));
+            }
+        }
+
+        keys.location = target.location.to_string();
+        target.location = location(&keys, None)?;
+        prune(&self.nodes(manager), name, &target, &reporter.about(name)).await
     }
 
     /// Runs one after the other, whatever the schedules say, and goes on after a failure.

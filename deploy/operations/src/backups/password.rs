@@ -185,6 +185,7 @@ async fn verify(
     let order = Order::Restore(Restore {
         repository: repository(target),
         snapshot: newest.id.clone(),
+        bytes: newest.bytes,
         items: vec![(STATE.to_owned(), item)],
         at: newest.at,
         ticket: nodes.ticket(vec![own]),

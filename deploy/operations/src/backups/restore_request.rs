@@ -17,7 +17,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::volumes::points;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::Volume;
+use shoal_proto::object::{Volume, VolumeKind};
 use shoal_proto::time::Timestamp;
 
 use super::Backups;
@@ -49,6 +49,15 @@ impl Wish {
         if !names.is_empty() && [names.len(), self.others.len()] != [self.volumes.len(); 2] {
             return Err(Failure::invalid(
                 "--as needs one name for each volume, with commas between them",
+            ));
+        }
+
+        let is_bind = |one: &Arc<Volume>| one.kind == VolumeKind::Bind;
+        if self.others.iter().any(is_bind)
+            || self.others.is_empty() && self.volumes.iter().any(is_bind)
+        {
+            return Err(Failure::invalid(
+                "a restore writes no bound path: name a volume with --as, and copy its files from there",
             ));
         }
 
@@ -98,7 +107,8 @@ impl Wish {
             .volumes
             .iter()
             .flat_map(|volume| store.slots_of_volume(volume));
-        let named = users.filter_map(|(service, _)| service.spec.backup.target.clone());
+        let named =
+            users.filter_map(|(service, _)| store.target_of(&service.spec).map(str::to_owned));
         let named = BTreeSet::from_iter(named.filter(|name| store.backup_target(name).is_some()));
         match &self.target {
             Some(name) => vec![name.clone()],

@@ -53,6 +53,7 @@ impl Backups {
             password: access.password.clone(),
             key: None,
             options: options(access)?,
+            gateway: None,
         };
         let states = self.states(&repository, until, reporter).await?;
         let state = &states[0];
@@ -141,6 +142,7 @@ impl Backups {
         let order = Order::Restore(Restore {
             repository: repository.clone(),
             snapshot: state.id.clone(),
+            bytes: state.bytes,
             items: vec![(STATE.to_owned(), item)],
             at: state.at,
             ticket: Ticket {

@@ -9,9 +9,12 @@ use shoal_backup::{Order, Repository};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::duty::backups::{Nodes, Reporter, compare, repository, repository_id};
+use shoal_manager_core::data::backups::Subject;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Service;
 use shoal_proto::object::backup::check::Checks;
 use shoal_proto::object::backup::{
     BackupRequest, Chore, DEFAULT_IMAGE, DEFAULT_SCHEDULE, Hidden, Location, Target,
@@ -19,6 +22,7 @@ use shoal_proto::object::backup::{
 use shoal_proto::spec::{RegistryAuth, Retention, ServiceSpec};
 
 use super::Backups;
+use super::default_target::is_chosen;
 use super::keys::Keys;
 use super::password::{check_password, objection};
 
@@ -126,8 +130,74 @@ impl Backups {
         auth: RegistryAuth,
         reporter: &Reporter,
     ) -> Result<(), Failure> {
-        let NewBackupTarget { name, access, .. } = &wanted;
+        let name = &wanted.name;
         let reporter = &reporter.about(name);
+        let before = manager.read().await?;
+        if wanted.all_services == Some(true) {
+            before.require(Feature::Backups, "--all-services")?;
+        }
+        let target = Box::pin(self.untested(manager, &wanted, node, auth, reporter)).await?;
+        let nodes = self.nodes(manager);
+        let put = |target: &Target| {
+            nodes.request(BackupRequest::PutTarget {
+                name: name.clone(),
+                target: Box::new(target.clone()),
+            })
+        };
+        // Only a stored target lets a node load its image from other nodes.
+        put(&target).await?;
+        let scratch = &self.admission.engine.options().exec_root;
+        let objection = objection(&wanted.access.password, wanted.has_further_lines);
+        let (target, is_new) =
+            match Box::pin(test(&nodes, &target, scratch, objection, reporter)).await {
+                Ok(tested) => tested,
+                Err(failure) => {
+                    drop(
+                        nodes
+                            .request(BackupRequest::RemoveTarget(name.clone()))
+                            .await,
+                    );
+                    return Err(failure);
+                }
+            };
+        put(&target).await?;
+        if let Err(failure) = compare(&nodes, name, reporter).await.flatten() {
+            reporter.tell(format!("warning: {failure}"));
+        }
+        if target.is_append_only {
+            reporter.tell(format!(
+                "the keys cannot delete, so old backups stay until `shoal backup prune --keys-file FILE {name}`"
+            ));
+        }
+
+        let is_first = is_new && before.backup_targets().all(|(other, _)| other == name);
+        let is_default = wanted
+            .all_services
+            .unwrap_or(is_first || is_chosen(&before, name));
+        if before.allows(Feature::Backups) && (is_default || is_chosen(&before, name)) {
+            Box::pin(self.set_default(manager, name, is_default, reporter)).await?;
+        } else if !is_new {
+            reporter.tell(format!(
+                "`shoal backup target update --all-services {name}` lets it save all services"
+            ));
+        }
+        reporter.tell(match is_default && before.allows(Feature::Backups) {
+            true => "ready; the first backups begin in three minutes, or with `shoal backup run`"
+                .to_owned(),
+            false => format!("ready; services use it with --backup {name}"),
+        });
+        Ok(())
+    }
+
+    async fn untested(
+        &self,
+        manager: &ManagerHandle,
+        wanted: &NewBackupTarget,
+        node: Option<NodeId>,
+        auth: RegistryAuth,
+        reporter: &Reporter,
+    ) -> Result<Target, Failure> {
+        let NewBackupTarget { name, access, .. } = wanted;
         let location = location(access, node)?;
         check_password(access.password.reveal())?;
         let options = options(access)?;
@@ -158,7 +228,7 @@ impl Backups {
             .into_iter()
             .for_each(|warning| reporter.tell(warning));
 
-        let mut target = Target {
+        Ok(Target {
             restic: Arc::new(restic),
             password: access.password.clone(),
             schedule: or_default(&wanted.schedule, DEFAULT_SCHEDULE).to_owned(),
@@ -168,46 +238,19 @@ impl Backups {
             checks,
             options,
             ..Target::at(location)
-        };
-        let nodes = self.nodes(manager);
-        let put = |target: &Target| {
-            nodes.request(BackupRequest::PutTarget {
-                name: name.clone(),
-                target: Box::new(target.clone()),
-            })
-        };
-        // Only a stored target lets a node load its image from other nodes.
-        put(&target).await?;
-        let scratch = &self.admission.engine.options().exec_root;
-        let objection = objection(&access.password, wanted.has_further_lines);
-        match Box::pin(test(&nodes, &target, scratch, objection, reporter)).await {
-            Ok(tested) => target = tested,
-            Err(failure) => {
-                drop(
-                    nodes
-                        .request(BackupRequest::RemoveTarget(name.clone()))
-                        .await,
-                );
-                return Err(failure);
-            }
-        }
-        put(&target).await?;
-        if let Err(failure) = compare(&nodes, name, reporter).await.flatten() {
-            reporter.tell(format!("warning: {failure}"));
-        }
-        reporter.tell(format!("ready; services use it with --backup {name}"));
-        Ok(())
+        })
     }
 }
 
-/// Writes to the target, and returns it with its id, and with the password and the key of the nodes.
+/// Writes to the target, and returns it with its id, and with the password and the key of the nodes. Also returns whether
+/// the repository is new.
 async fn test(
     nodes: &Nodes,
     target: &Target,
     scratch: &Path,
     objection: Option<String>,
     reporter: &Reporter,
-) -> Result<Target, Failure> {
+) -> Result<(Target, bool), Failure> {
     if let Location::Folder { path, node: None } = &target.location {
         prove_shared(nodes, path, reporter).await?;
     }
@@ -228,6 +271,7 @@ async fn test(
     let tested = Target {
         node_password: prepared.node_password,
         node_key: Some(prepared.id),
+        is_append_only: prepared.is_append_only,
         ..target.clone()
     };
 
@@ -235,10 +279,14 @@ async fn test(
     let opened = nodes
         .order(nodes.runner(target, None), opening, reporter)
         .await;
-    Ok(Target {
-        repository_id: repository_id(opened.result?),
-        ..tested
-    })
+    let repository_id = repository_id(opened.result?);
+    Ok((
+        Target {
+            repository_id,
+            ..tested
+        },
+        prepared.is_new,
+    ))
 }
 
 /// Nodes that come later need no proof, because restic never creates a missing repository for a backup.
@@ -274,9 +322,17 @@ async fn prove_shared(nodes: &Nodes, path: &str, reporter: &Reporter) -> Result<
 /// Shows no password and no key.
 pub fn list_targets(store: &Store) -> Vec<BackupTarget> {
     let shown = |(name, target): (&String, &Target)| {
-        let specs = store.services().map(|service| &service.spec);
-        let users = specs.filter(|spec| spec.backup.target.as_ref() == Some(name));
-        let mut services = Vec::from_iter(users.map(|spec| spec.name.clone()));
+        let is_user = |service: &&Arc<Service>| {
+            store.target_of(&service.spec) == Some(name)
+                && (service.spec.backup.target.is_some()
+                    || !Subject::backups_of(store, service).is_empty())
+        };
+        let mut services = Vec::from_iter(
+            store
+                .services()
+                .filter(is_user)
+                .map(|one| one.spec.name.clone()),
+        );
         services.sort();
         let saved_at = store
             .runs("", name, Chore::Backup)
@@ -300,6 +356,8 @@ pub fn list_targets(store: &Store) -> Vec<BackupTarget> {
             has_state: target.has_state,
             state_saved_at: saved_at.map(|at| at.to_string()).unwrap_or_default(),
             services,
+            all_services: is_chosen(store, name),
+            is_append_only: target.is_append_only,
         }
     };
     store.backup_targets().map(shown).collect()

@@ -50,7 +50,7 @@ pub(super) fn check_host(scope: Scope<'_>, host: &HostOptions) -> Verdict {
 fn check_retention(store: &Store, spec: &ServiceSpec, present: Option<&ServiceSpec>) -> Verdict {
     let old = present.map(|present| &present.backup);
     // No prune removes the backups of a service without a target.
-    let Some(name) = &spec.backup.target else {
+    let Some(name) = store.target_of(spec) else {
         return Ok(());
     };
     let Some(target) = store.backup_target(name) else {
@@ -63,13 +63,14 @@ fn check_retention(store: &Store, spec: &ServiceSpec, present: Option<&ServiceSp
     let wanted = spec.backup.keep.unwrap_or(target.keep);
     let floor = store.retention_floor(&spec.name);
     let with_floor = |keep| floor.map_or(keep, |floor| floor.at_least(keep));
-    let former = old.and_then(|old| Some((old, store.backup_target(old.target.as_ref()?)?)));
+    let former_name = present.and_then(|present| store.target_of(present));
+    let former = old.zip(former_name.and_then(|name| store.backup_target(name)));
     let least = match former {
         None => with_floor(target.keep),
         Some((old, former)) => {
             // A retention that is too short already may stay, but must not reach the backups in another target.
             let held = with_floor(former.keep).at_most(old.keep.unwrap_or(former.keep));
-            match old.target == spec.backup.target {
+            match former_name == Some(name) {
                 true => held,
                 false => held.at_least(target.keep),
             }

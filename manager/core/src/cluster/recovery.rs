@@ -10,18 +10,20 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{
-    Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Usage, Volume,
-    VolumeKind, VolumeUser,
+    Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery, Service, Task, TaskState, Usage,
+    Volume, VolumeKind, VolumeUser,
 };
 use shoal_proto::spec::{LOGIN_LABEL, NodeRole, NodeSpec, VolumeAffinity};
 use shoal_proto::time::Timestamp;
 
 use crate::store::Store;
-use crate::store::change::{Change, Expect, NodePatch, Object};
+use crate::store::change::{Change, Expect, NodePatch, Object, stop};
 
 /// Versions that a recovery reserves for each second since 1970. No cluster writes this many entries
 /// in a second, so the clock stays ahead of every version. The versions stay below 2^53, which
@@ -57,11 +59,15 @@ pub fn next_version(store: &Store, now: Timestamp) -> u64 {
         .max(store.version().saturating_add(LEAP))
 }
 
-/// Returns whether a time lies before the last recovery, whose version the clock has given.
-pub(crate) fn precedes(store: &Store, time: Timestamp) -> bool {
-    let seconds = time.since(Timestamp::ZERO).as_secs();
-    let last = store.cluster().and_then(|one| one.recovery.as_ref());
-    last.is_some_and(|last| seconds <= last.version / VERSIONS_PER_SECOND)
+/// Returns the second of the last recovery, whose version the clock has given.
+pub(crate) fn time(store: &Store) -> Option<Timestamp> {
+    let version = store.cluster()?.recovery.as_ref()?.version;
+    Some(Timestamp::ZERO.after(Duration::from_secs(version / VERSIONS_PER_SECOND)))
+}
+
+/// Returns whether a time lies before the last recovery.
+pub(crate) fn precedes(store: &Store, at: Timestamp) -> bool {
+    time(store).is_some_and(|last| at.whole_seconds() <= last)
 }
 
 /// Describes the loss of all changes after this state. The changes themselves cannot be read any more.
@@ -94,6 +100,10 @@ pub fn plan(
     let cluster = store.cluster()?;
     let recovery = Recovery {
         version,
+        base_version: match store.allows(Feature::Census) {
+            true => store.version(),
+            false => 0,
+        },
         former_managers: former_managers(store, cluster, survivor),
         is_unconfirmed: survivor.is_new_site || cluster.is_unconfirmed(),
     };
@@ -112,6 +122,15 @@ pub fn plan(
                 .filter_map(|volume| as_awaited(store, volume)),
         );
     }
+    // A backup's task that has not started may have run since, and its data may be on another node by now.
+    let is_outdated = |task: &&Arc<Task>| {
+        survivor.replaces.is_some()
+            && task.is_runnable()
+            && task.is_placed()
+            && task.status.state < TaskState::Running
+            && store.begins_volume(task)
+    };
+    changes.extend(store.tasks().filter(is_outdated).map(|task| stop(task)));
     changes.extend(store.nodes().map(|node| {
         let patch = if node.id == survivor.node {
             as_manager(node, survivor)
@@ -134,7 +153,7 @@ fn as_awaited(store: &Store, volume: &Volume) -> Option<Change> {
         let spec = &service.spec;
         let is_tied =
             volume.kind == VolumeKind::Named && store.volume_affinity(spec) != VolumeAffinity::None;
-        let is_saved = spec.backup.target.is_some();
+        let is_saved = store.target_for(service, volume).is_some();
         match user.usage {
             Usage::Using => is_tied || is_saved,
             Usage::Vacated(_) => is_saved && spec.mode.is_stopped(),

@@ -2,7 +2,10 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::object::Cluster;
-use shoal_proto::object::backup::{BackupRequest, Hidden, Location, PasswordStep, Target};
+use shoal_proto::object::backup::{
+    BackupRequest, DefaultTarget, Hidden, Location, PasswordStep, Target,
+};
+use shoal_proto::spec::BackupSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{name_conflict, service};
@@ -20,6 +23,7 @@ pub(super) fn plan(
     match request {
         BackupRequest::PutTarget { name, target } => put_target(store, name, target),
         BackupRequest::RemoveTarget(name) => remove_target(store, name),
+        BackupRequest::SetDefault(chosen) => set_default(store, chosen.as_ref()),
         BackupRequest::RelocateTarget { name, location } => Ok(change_cluster(store, |cluster| {
             if let Some(target) = cluster.backup_targets.get_mut(name) {
                 target.location = location.clone();
@@ -64,6 +68,11 @@ fn change_cluster(store: &Store, change: impl FnOnce(&mut Cluster)) -> Vec<Chang
 fn put_target(store: &Store, name: &str, target: &Target) -> Result<Vec<Change>, Failure> {
     backups::check_confirmed(store)?;
     validate::dns_name(name)?;
+    if name == BackupSpec::NO_TARGET {
+        return Err(Failure::invalid(
+            "`--backup none` means no target: choose another name",
+        ));
+    }
     backups::calendar(&target.schedule, target, "--schedule")?.check_comes("--schedule")?;
     if store.backup_target(name).is_some() {
         return Err(name_conflict("backup target", name));
@@ -86,6 +95,18 @@ fn put_target(store: &Store, name: &str, target: &Target) -> Result<Vec<Change>,
             .backup_targets
             .insert(name.to_owned(), target.clone());
     }))
+}
+
+fn set_default(store: &Store, chosen: Option<&DefaultTarget>) -> Result<Vec<Change>, Failure> {
+    let mut changes = change_cluster(store, |cluster| cluster.default_target = chosen.cloned());
+    match chosen {
+        Some(DefaultTarget { name, .. }) if store.backup_target(name).is_none() => {
+            return Err(no_target(name));
+        }
+        Some(_) => {}
+        None => changes.extend(cover::without_default(store)),
+    }
+    Ok(changes)
 }
 
 /// A former password stays in the store until its key is gone, so any manager can finish a change.

@@ -23,13 +23,19 @@ pub use self::subject::{Data, Subject};
 use crate::store::Store;
 use crate::store::calendar::Calendar;
 use crate::store::change::Change;
+use crate::volumes::census;
 
-/// Returns the changes that keep the records and the standby nodes up to date; none if they are.
+/// Returns the changes that keep the records, the standby nodes and the copies that a recovery has missed up to
+/// date; none if they are.
 pub fn review(store: &Store, now: Timestamp) -> Vec<Change> {
     let subjects = Subject::all(store);
     let mut changes = records::review(store, &subjects, now);
     let standbys = standbys::wanted(store, &subjects, now);
     for volume in store.volumes() {
+        if let Some(following) = census::follow(store, volume, now) {
+            changes.extend(following);
+            continue;
+        }
         let placed = standbys::placed(store, volume, standbys.get(&volume.id));
         let next = cover::noted(store, placed.as_ref().unwrap_or(volume)).or(placed);
         changes.extend(next.map(Change::update));

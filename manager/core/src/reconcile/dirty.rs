@@ -449,6 +449,7 @@ fn matters(old: &Node, new: &Node) -> bool {
         || old.spec != new.spec
         || old.drain != new.drain
         || old.steady != new.steady
+        || old.reported_after != new.reported_after
         || old.status.addr != new.status.addr
         || old.certificate_role != new.certificate_role
         || resources(old) != resources(new)

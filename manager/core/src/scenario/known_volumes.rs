@@ -1,6 +1,7 @@
 //! The cluster's knowledge of volumes. The tests write the disks of the nodes, and no volume moves.
 
 mod backups;
+mod census;
 mod decisions;
 mod placement;
 mod reports;

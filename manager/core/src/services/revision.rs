@@ -332,6 +332,7 @@ fn finish(store: &Store, old: &Service, mut new: Service, now: Timestamp) -> Ser
     let ends_copies = old.spec.backup.copies > 0 && new.spec.backup.copies == 0;
     new.inherited.leaves_shares &= !has_new_affinity;
     new.inherited.promotes_standby &= !has_new_affinity && !ends_copies;
+    new.inherited.omits_binds &= new.spec.backup.target == old.spec.backup.target;
     job::accept_spec(Some(old), &mut new, now);
     previous::showing_target(store, new, now)
 }

@@ -549,6 +549,7 @@ impl Store {
         if let Some(manager) = &patch.manager {
             after.manager.clone_from(manager);
         }
+        after.reported_after = patch.reported_after.or(after.reported_after);
         if after == **before {
             return Ok(false);
         }

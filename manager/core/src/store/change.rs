@@ -21,7 +21,7 @@ use shoal_proto::id::{NetworkId, NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::object::rollout::{Move, Rebalance};
 use shoal_proto::object::stack::{StackState, Step};
 use shoal_proto::object::{
-    Endpoint, ManagerMember, NetworkAttachment, NodeDescription, NodeStatus, RestartTrack,
+    Endpoint, ManagerMember, NetworkAttachment, NodeDescription, NodeStatus, RestartTrack, Task,
     TaskState, TaskStatus, UpdateStatus,
 };
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
@@ -257,6 +257,21 @@ pub struct NodePatch {
     /// Raft membership of the node; `Some(None)` removes it.
     #[serde(skip_serializing_if = "Option::is_none", with = "nested_option")]
     pub manager: Option<Option<ManagerMember>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reported_after: Option<u64>,
+}
+
+/// Returns the change that stops a task for good, so that its slot gets a new one.
+pub(crate) fn stop(task: &Task) -> Change {
+    let patch = TaskPatch {
+        desired_state: Some(TaskState::Shutdown),
+        standby: Some(Standby::GiveUp),
+        ..TaskPatch::default()
+    };
+    Change::Task {
+        id: task.id,
+        patch: Box::new(patch),
+    }
 }
 
 /// Stores `Some(None)` as an empty list, because the codec cannot distinguish the two levels of

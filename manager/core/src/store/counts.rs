@@ -68,6 +68,7 @@ impl<K: Ord + Copy> Tally<K> {
 pub(super) struct Counts {
     states: Tally<(ServiceId, TaskState)>,
     running_on: Tally<NodeId>,
+    paused: Tally<ServiceId>,
     /// Tasks of global services that should run. During an update, a node can have two.
     wanted_on: Tally<(ServiceId, NodeId)>,
     wanted_nodes: Tally<ServiceId>,
@@ -140,6 +141,13 @@ impl Counts {
             |task: &Task| (task.status.is_starving && task.is_serving()).then_some(task.service_id);
         self.starving
             .shift(before.and_then(starving), after.and_then(starving));
+
+        let paused = |task: &Task| {
+            (task.status.is_paused && task.status.state == TaskState::Running)
+                .then_some(task.service_id)
+        };
+        self.paused
+            .shift(before.and_then(paused), after.and_then(paused));
 
         let running = |task: &Task| {
             task.node_id
@@ -217,14 +225,19 @@ impl Store {
         counts.map(|((service, state), count)| (*service, *state, *count))
     }
 
-    /// Returns the number of a service's running tasks. Tasks on lost nodes do not count, because they are replaced.
+    /// Returns the number of a service's running tasks. Paused ones do not count, and neither do those on lost nodes,
+    /// which are replaced.
     pub fn running_tasks(&self, service: ServiceId) -> u64 {
         let Counts {
-            states, stranded, ..
+            states,
+            stranded,
+            paused,
+            ..
         } = &self.index.counts;
-        let reported = states.get((service, TaskState::Running));
+        let reported = states.get((service, TaskState::Running)) - paused.get(service);
         let is_lost = |task: &&Arc<Task>| {
             task.status.state == TaskState::Running
+                && !task.status.is_paused
                 && task.node_id.is_some_and(|node| stranded.contains(&node))
         };
 

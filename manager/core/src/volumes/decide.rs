@@ -13,7 +13,7 @@ use super::wait::last_resort;
 use super::{next_epoch, promoted};
 use crate::cluster::recovery;
 use crate::store::Store;
-use crate::store::change::{Change, Expect, ObjectKey, Standby, TaskPatch};
+use crate::store::change::{Change, Expect, ObjectKey, stop};
 use crate::store::constraint::all_match;
 
 /// Makes the data on a node the current one. Tasks that have to use it restart there.
@@ -234,17 +234,5 @@ pub(super) fn check_at_rest(volume: &Volume) -> Result<(), Failure> {
         Some(_) => Err(Failure::conflict(format!(
             "the volume {name} is moving: try again when the move has ended"
         ))),
-    }
-}
-
-pub(super) fn stop(task: &Task) -> Change {
-    let patch = TaskPatch {
-        desired_state: Some(TaskState::Shutdown),
-        standby: Some(Standby::GiveUp),
-        ..TaskPatch::default()
-    };
-    Change::Task {
-        id: task.id,
-        patch: Box::new(patch),
     }
 }

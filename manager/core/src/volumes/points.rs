@@ -11,10 +11,10 @@ use shoal_proto::object::{
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Origin, Storage};
 
-use super::decide::{check_at_rest, return_to, stop};
+use super::decide::{check_at_rest, return_to};
 use super::promoted;
 use crate::store::Store;
-use crate::store::change::Change;
+use crate::store::change::{Change, stop};
 use crate::store::constraint::all_match;
 
 /// Returns a volume and all that slots connect with it on its node, ordered by name.
@@ -231,6 +231,7 @@ pub(crate) fn restore(
                 node,
                 epoch: 1,
                 origin: Origin::Point { at },
+                replaced_at: now,
                 ..Volume::default()
             })),
         }

@@ -13,6 +13,7 @@ use shoal_proto::object::{MovePhase, MoveProgress, OtherCopy, StandbyCopy, Stand
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{CopyReport, CopyState, Origin, Outcome, VolumeReport};
 
+use super::census;
 use crate::cluster::recovery;
 use crate::store::change::{Change, Expect, ObjectKey};
 use crate::store::{Store, handed_over};
@@ -35,6 +36,8 @@ struct Disk<'a> {
     store: &'a Store,
     node: NodeId,
     seen_version: u64,
+    /// Whether this is the node's first report after a recovery.
+    is_first: bool,
     visible: BTreeMap<&'a str, &'a CopyReport>,
     /// The epochs and states of the other copies.
     hidden: BTreeMap<VolumeId, Vec<(u64, CopyState)>>,
@@ -87,6 +90,9 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
     for volume in new {
         match disk.before_restore(&volume.name) {
             Some(old) => changes.extend(replace(old, Some(volume))),
+            None if disk.is_first && volume.origin != Origin::Unmarked => {
+                changes.push(Change::create(census::with_heirs(store, volume)));
+            }
             None => changes.push(Change::create(volume)),
         }
     }
@@ -94,6 +100,7 @@ pub fn changes(store: &Store, node: NodeId, report: &VolumeReport) -> Vec<Change
     let orphans = report.copies.iter().filter_map(|copy| disk.orphan(copy));
     let orphans = orphans.filter(|one| created.insert(one.id));
     changes.extend(orphans.take(MAX_COPIES).map(Change::create));
+    changes.extend(census::note(store, node).filter(|_| changes.len() < MAX_CHANGES));
     changes
 }
 
@@ -140,6 +147,7 @@ impl<'a> Disk<'a> {
             store,
             node,
             seen_version: report.seen_version,
+            is_first: census::note(store, node).is_some(),
             visible,
             hidden,
             outcomes,
@@ -308,7 +316,7 @@ impl<'a> Disk<'a> {
                 });
             }
             let stays = match namesake {
-                None => is_new && !volume.users.is_empty(),
+                None => is_new && !(volume.users.is_empty() && volume.copies.is_empty()),
                 Some(None) => true,
                 Some(Some(other)) => is_new && self.store.volume(other.id).is_some(),
             };
@@ -374,6 +382,7 @@ impl<'a> Disk<'a> {
             .cluster()
             .and_then(|cluster| cluster.recovery.as_ref());
         let may_lag = volume.users.is_empty()
+            || self.is_first
             || recovery.is_some_and(|last| last.version > volume.ordered_in);
         if epoch > volume.epoch && may_lag {
             volume.standing = Standing::InDoubt;

@@ -102,7 +102,7 @@ impl Reason {
     }
 
     /// Returns the commands that end the wait for a volume.
-    pub(super) fn cure(&self, store: &Store, volume: &Volume) -> String {
+    pub(crate) fn cure(&self, store: &Store, volume: &Volume) -> String {
         let reason = &self.deepest(store, volume);
         let Volume {
             name, node_name, ..
@@ -170,7 +170,7 @@ pub(super) fn restore_command(store: &Store, volume: &Volume) -> Option<String> 
         let service = store.service_by_name(&user.service);
         user.usage != Usage::Unmounted
             && volume.kind != VolumeKind::Bind
-            && service.is_some_and(|one| one.spec.backup.target.is_some())
+            && service.is_some_and(|one| store.target_for(one, volume).is_some())
     })?;
     let is_alike = |other: &&Arc<Volume>| {
         other.kind != VolumeKind::Bind

@@ -1,5 +1,6 @@
 //! Checks a target, and repairs it on request.
 
+use futures::FutureExt;
 use shoal_manager_core::data::backups::soundness;
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
@@ -45,7 +46,9 @@ pub async fn check(
         reads_data: extent == Extent::All,
         part,
     };
-    let ended = nodes.order(runner, order, reporter).await;
+    let ended = nodes
+        .while_target(name, nodes.order(runner, order, reporter).map(Ok))
+        .await?;
     match judged(nodes, &id, extent, &ended).await {
         Ok(_) => {
             nodes.note(&id, Finding::Passed(extent)).await?;
@@ -103,7 +106,10 @@ pub async fn repair(
         repository: repository(target),
         is_dry_run,
     };
-    let dropped = nodes.order(runner, order, reporter).await.result?;
+    let dropped = nodes
+        .while_target(name, nodes.order(runner, order, reporter).map(Ok))
+        .await?
+        .result?;
 
     let verb = if is_dry_run { "would lose" } else { "has lost" };
     for one in dropped.snapshots.iter().filter_map(snapshot) {

@@ -8,11 +8,13 @@ use shoal_manager_core::store::{Store, no_target};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::Node;
 use shoal_proto::object::backup::check::Finding;
 use shoal_proto::object::backup::order::{
     BackupEvent, Event, Order, Outcome, Peer, Point, Repository, Ticket,
 };
-use shoal_proto::object::backup::{BackupRequest, Target};
+use shoal_proto::object::backup::{BackupRequest, Location, Target};
 use shoal_proto::volume::NeededImage;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -90,7 +92,7 @@ pub struct Nodes {
 
 impl Nodes {
     pub async fn order(&self, node: NodeId, order: Order, reporter: &Reporter) -> Ended {
-        let mut ended = follow(self.start(node, order).await, reporter).await;
+        let mut ended = follow(Box::pin(self.start(node, order)).await, reporter).await;
         if let Err(failure) = &mut ended.result {
             failure.message = format!(
                 "on {}: {}",
@@ -166,6 +168,11 @@ impl Nodes {
         runner: NodeId,
         reporter: &Reporter,
     ) -> Result<String, Failure> {
+        // A worker reaches a bucket through this manager.
+        let runner = match target.location {
+            Location::S3 { .. } => self.manager.node_id(),
+            Location::Folder { .. } => runner,
+        };
         let id = repository_id(self.read(target, runner, Order::Open, reporter).await?);
         // Any worker may run restic, and another id would hide the damage of the repository.
         let is_trusted = target.repository_id.is_empty() || runner == self.runner(target, None);
@@ -181,13 +188,35 @@ impl Nodes {
         Ok(id)
     }
 
-    /// Returns the node that runs restic: that of the target's folder, or else `wanted`.
+    /// Returns the node that runs restic: that of the target's folder, or else `wanted`. This manager takes the place
+    /// of a worker that has neither a bucket's keys nor a gateway.
     pub fn runner(&self, target: &Target, wanted: Option<NodeId>) -> NodeId {
-        target
-            .location
-            .node()
-            .or(wanted)
-            .unwrap_or_else(|| self.manager.node_id())
+        let store = self.manager.local();
+        let can_run = |id: &NodeId| {
+            let is_old = |node: &Arc<Node>| {
+                !store.has_bucket_keys(node.id) && !node.supports(Feature::Backups)
+            };
+            matches!(target.location, Location::Folder { .. })
+                || !store.node(*id).is_some_and(is_old)
+        };
+        let node = target.location.node().or(wanted.filter(can_run));
+        node.unwrap_or_else(|| self.manager.node_id())
+    }
+
+    /// Ends the work when its target is removed.
+    pub(super) async fn while_target<T>(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let exists = |store: &Store| name.is_empty() || store.backup_target(name).is_some();
+        tokio::select! {
+            biased;
+            result = work => result,
+            () = self.manager.wait_while(Duration::MAX, exists) => {
+                Err(Failure::unavailable(format!("the target {name} was removed")))
+            }
+        }
     }
 
     pub fn ticket(&self, readers: Vec<NodeId>) -> Ticket {
@@ -240,5 +269,6 @@ pub fn repository(target: &Target) -> Repository {
         password: target.node_password.clone(),
         key: target.node_key.clone(),
         options: target.options.clone(),
+        gateway: None,
     }
 }

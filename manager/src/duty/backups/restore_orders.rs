@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use shoal_manager_core::data::backups::retention::Snapshot;
 use shoal_manager_core::store::Store;
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Volume;
 use shoal_proto::object::backup::BackupRequest;
@@ -14,7 +15,7 @@ use shoal_proto::object::backup::order::{Item, Order, Restore};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::Description;
 
-use super::check::judged;
+use super::check::{check, judged};
 use super::{Ended, Nodes, Reporter, pseudo_item, repository, target_in};
 
 /// Time for the tasks to stop, and for the node to open the restored copies.
@@ -51,12 +52,22 @@ async fn fill(
     let order = Order::Restore(Restore {
         repository: repository(target),
         snapshot: found.snapshot.id.clone(),
+        bytes: found.snapshot.bytes,
         items,
         at,
         ticket: nodes.ticket(vec![node]),
         stays: is_kept && runner == node,
     });
-    let offer = nodes.order(runner, order, reporter).await;
+    let offer = nodes
+        .while_target(&found.target, nodes.order(runner, order, reporter).map(Ok))
+        .await?;
+    // A worker that misses data cannot tell damage from a prune.
+    if offer
+        .outcome()
+        .is_err_and(|failure| failure.kind == ErrorKind::NotFound)
+    {
+        check(nodes, &store, &found.target, Extent::Structure, reporter).await??;
+    }
     judged(nodes, &repository_id, Extent::All, &offer).await?;
     Ok(Filled {
         offer,

@@ -10,10 +10,10 @@ use shoal_manager_core::data::backups::{Data, Subject, retention};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, VolumeId};
-use shoal_proto::object::VolumeKind;
 use shoal_proto::object::backup::check::Extent;
 use shoal_proto::object::backup::order::{Item, Order, Source, WriteState};
-use shoal_proto::object::backup::{BackupRequest, Chore, Contents, RunNote};
+use shoal_proto::object::backup::{BackupRequest, Chore, Contents, RunNote, Target};
+use shoal_proto::object::{VolumeKind, saved_name};
 use shoal_proto::time::Timestamp;
 use shoal_proto::volume::{Description, Mark};
 
@@ -68,12 +68,9 @@ pub async fn perform(
         repository_id: String::new(),
         contents: None,
     };
-    let result = match (&subject.data, subject.chore) {
-        (Data::Packs(extent), _) => run.check(*extent).await,
-        (Data::Repository, _) => run.prune().await,
-        (_, Chore::Copy) => run.copy().await,
-        _ => run.back_up().await,
-    };
+    let result = nodes
+        .while_target(&subject.target, Box::pin(run.carry_out()))
+        .await;
     if let Err(failure) = &result {
         run.reporter.fail(failure);
     }
@@ -94,6 +91,20 @@ pub async fn perform(
 }
 
 impl Run<'_> {
+    async fn carry_out(&mut self) -> Result<(Timestamp, u64), Failure> {
+        let (nodes, name) = (self.nodes, &self.subject.target);
+        match (&self.subject.data, self.subject.chore) {
+            (Data::Packs(extent), _) => self.check(*extent).await,
+            (Data::Repository, _) => {
+                let begin = nodes.manager.now();
+                prune(nodes, name, target_in(self.store, name)?, &self.reporter).await?;
+                Ok((begin, 0))
+            }
+            (_, Chore::Copy) => self.copy().await,
+            _ => self.back_up().await,
+        }
+    }
+
     async fn source(&self) -> Result<(Source, Vec<Item>), Failure> {
         let spec = self.subject.spec();
         Ok(match &self.subject.data {
@@ -103,9 +114,7 @@ impl Run<'_> {
                     command: spec.command.unwrap_or_default(),
                 };
                 // The dumps of a database that has begun anew must not displace those of the lost one.
-                let volumes = self.store.volumes_of_slot(&task.service_name, task.slot);
-                let own = volumes
-                    .filter(|one| Some(one.node) == task.node_id && one.kind != VolumeKind::Bind);
+                let own = self.subject.covered(self.store).into_iter();
                 let key = String::from_iter(own.map(|one| one.id.to_string()));
                 let name = output_name(self.subject.service_name(), &self.subject.part);
                 (source, vec![pseudo_item(&name, &key)])
@@ -141,14 +150,20 @@ impl Run<'_> {
                         )));
                     }
                     items.push(Item {
-                        name: volume.name.clone(),
+                        name: saved_name(&volume.name),
                         mark: volume.mark(),
                         description: Description::default(),
                     });
                 }
                 let pause_limit = spec.pause_limit();
                 let tasks = self.subject.tasks(self.store);
-                (Source::Volumes { pause_limit, tasks }, items)
+                match self.subject.volumes() {
+                    [one] if one.kind == VolumeKind::Bind => {
+                        let path = one.name.clone();
+                        (Source::Bind { path, pause_limit }, items)
+                    }
+                    _ => (Source::Volumes { pause_limit, tasks }, items),
+                }
             }
         })
     }
@@ -172,6 +187,7 @@ impl Run<'_> {
                 .take(ANONYMOUS)
                 .map(|path| path.chars().take(LONGEST_PATH).collect())
                 .collect(),
+            has_blind_pipe: made.has_blind_pipe,
             ..self.subject.contents(self.store, &made.sizes, made.bytes)
         });
         Ok(offer)
@@ -205,7 +221,9 @@ impl Run<'_> {
                 .iter()
                 .flat_map(|all| all.emptied.iter().cloned()),
         );
-        point.items.retain(|item| !emptied.contains(&item.name));
+        point
+            .items
+            .retain(|item| emptied.iter().all(|name| saved_name(name) != item.name));
         if point.items.is_empty() {
             return Err(Failure::conflict(
                 "the volumes are empty, although their last backup had data: see `shoal backup ls`",
@@ -238,6 +256,11 @@ impl Run<'_> {
             size(saved.sent_bytes),
             self.paused()
         ));
+        if offer.outcome()?.has_blind_pipe {
+            self.reporter.tell(
+                "warning: the command's shell lacks pipefail, so its pipe can hide a failure",
+            );
+        }
         match offer.outcome()?.gaps.as_slice() {
             [] => Ok((point.at, saved.bytes)),
             gaps => Err(Failure::conflict(gaps.join("; "))),
@@ -294,33 +317,37 @@ impl Run<'_> {
         }
         Ok((self.nodes.manager.now(), 0))
     }
+}
 
-    async fn prune(&mut self) -> Result<(Timestamp, u64), Failure> {
-        let (nodes, name) = (self.nodes, &self.subject.target);
-        let target = target_in(self.store, name)?;
-        let begin = nodes.manager.now();
-        let all = snapshots(nodes, target, &self.reporter).await?;
-        let expired = retention::expired(&nodes.manager.local(), name, &all, begin);
-        let expired = Vec::from_iter(expired.into_iter().map(|snapshot| snapshot.id.clone()));
+/// Removes the backups that no retention keeps. `target` may have other keys than the stored one.
+pub async fn prune(
+    nodes: &Nodes,
+    name: &str,
+    target: &Target,
+    reporter: &Reporter,
+) -> Result<(), Failure> {
+    let begin = nodes.manager.now();
+    let all = snapshots(nodes, target, reporter).await?;
+    let expired = retention::expired(&nodes.manager.local(), name, &all, begin);
+    let expired = Vec::from_iter(expired.into_iter().map(|snapshot| snapshot.id.clone()));
 
-        let message = format!(
-            "removed {} of {} backups from {name}",
-            expired.len(),
-            all.len()
-        );
-        if !expired.is_empty() {
-            let order = Order::Forget {
-                repository: repository(target),
-                snapshots: expired,
-            };
-            nodes
-                .order(nodes.runner(target, None), order, &self.reporter)
-                .await
-                .result?;
-        }
-        self.reporter.tell(message);
-        Ok((begin, 0))
+    let message = format!(
+        "removed {} of {} backups from {name}",
+        expired.len(),
+        all.len()
+    );
+    if !expired.is_empty() {
+        let order = Order::Forget {
+            repository: repository(target),
+            snapshots: expired,
+        };
+        nodes
+            .order(nodes.runner(target, None), order, reporter)
+            .await
+            .result?;
     }
+    reporter.tell(message);
+    Ok(())
 }
 
 pub fn size(bytes: u64) -> String {

@@ -78,6 +78,8 @@ pub enum Order {
         writes: bool,
     },
     List(Repository),
+    /// Returns the sizes of these volumes, and in `bytes` the room for their shadows.
+    Measure(Vec<String>),
     Check {
         repository: Repository,
         reads_data: bool,
@@ -98,10 +100,39 @@ pub enum Order {
     },
 }
 
+impl Order {
+    /// Returns the repository that the order opens.
+    pub const fn repository_mut(&mut self) -> Option<&mut Repository> {
+        match self {
+            Self::Save { repository, .. }
+            | Self::Restore(Restore { repository, .. })
+            | Self::Prepare { repository, .. }
+            | Self::AddKey { repository, .. }
+            | Self::FindKey { repository, .. }
+            | Self::RemoveKey { repository, .. }
+            | Self::Open(repository)
+            | Self::List(repository)
+            | Self::Check { repository, .. }
+            | Self::Repair { repository, .. }
+            | Self::Forget { repository, .. } => Some(repository),
+            Self::Point { .. }
+            | Self::Standby(_)
+            | Self::TakeRestored(_)
+            | Self::BorrowRestored { .. }
+            | Self::Keys { .. }
+            | Self::Mark { .. }
+            | Self::Measure(_) => None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
     pub repository: Repository,
     pub snapshot: String,
+    /// Size of the whole snapshot; 0 if it is unknown.
+    #[serde(default)]
+    pub bytes: u64,
     /// Each with its name in the backup.
     pub items: Vec<(String, Item)>,
     pub at: Timestamp,
@@ -118,6 +149,8 @@ pub enum Source {
         #[serde(default)]
         tasks: Vec<TaskId>,
     },
+    /// The only item gets the folder or the file at this path of the node.
+    Bind { path: String, pause_limit: Duration },
     /// The only item gets the output of a shell command.
     Output { task: TaskId, command: String },
     /// The only item gets the cluster's state. Only the manager's own node takes this order.
@@ -187,6 +220,9 @@ pub struct Repository {
     /// Restic's extended options, each as `KEY=VALUE`.
     #[serde(default)]
     pub options: Vec<String>,
+    /// Number of the gateway through which a manager serves the bucket; `None` if the location has the keys.
+    #[serde(default)]
+    pub gateway: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -232,6 +268,12 @@ pub struct Outcome {
     pub id: String,
     #[serde(skip)]
     pub node_password: Hidden,
+    /// Whether the order has created the repository.
+    pub is_new: bool,
+    /// Whether the bucket's keys cannot delete backups.
+    pub is_append_only: bool,
+    /// See [`Contents::has_blind_pipe`](super::Contents::has_blind_pipe).
+    pub has_blind_pipe: bool,
     pub snapshots: Vec<Saved>,
     pub files: KeyFiles,
     /// The parts that a point lacks, each as a message.
@@ -244,6 +286,10 @@ pub struct Outcome {
 pub struct Saved {
     pub id: String,
     pub time: String,
+    pub hostname: String,
+    pub paths: Vec<String>,
+    /// Id of the root folder.
+    pub tree: String,
     pub tags: Vec<String>,
     pub summary: SavedSummary,
 }

@@ -10,7 +10,7 @@ use shoal_render::{human, output};
 #[derive(Debug, Args)]
 #[command(
     after_help = "This ends the problems about backups or standby copies that have ceased, about empty and anonymous
-volumes, and about a failover. It deletes nothing.
+volumes, about binds that are not saved, and about a failover. It deletes nothing.
 
 Example:
   shoal service why shop_db

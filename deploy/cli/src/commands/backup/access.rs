@@ -1,6 +1,6 @@
 //! Reads the keys of a target from a file, so that no command line has them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -30,13 +30,15 @@ impl AccessFlags {
             image: self.image.as_deref().unwrap_or(DEFAULT_IMAGE).to_owned(),
             ..BackupAccess::default()
         };
-        if let Some(file) = &self.keys_file {
-            let unusable = || format!("cannot use the keys in {}", file.display());
-            add_keys(&mut access, &text::read(file).with_context(unusable)?)
-                .with_context(unusable)?;
-        }
+        read_keys(&mut access, self.keys_file.as_deref())?;
         Ok(access)
     }
+}
+
+pub(super) fn read_keys(access: &mut BackupAccess, file: Option<&Path>) -> anyhow::Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    let unusable = || format!("cannot use the keys in {}", file.display());
+    add_keys(access, &text::read(file).with_context(unusable)?).with_context(unusable)
 }
 
 /// Reads the form of env files and shell scripts, and that of `~/.aws/credentials` with one profile.

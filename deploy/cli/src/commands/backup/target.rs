@@ -40,6 +40,7 @@ enum TargetCommand {
     Password(PasswordArgs),
     #[command(alias = "remove")]
     Rm(RemoveArgs),
+    Update(UpdateArgs),
 }
 
 /// Add a bucket of S3 or a folder, and try a write
@@ -50,6 +51,9 @@ enum TargetCommand {
 struct AddArgs {
     #[command(flatten)]
     access: AccessFlags,
+    /// Save the services that name no target [default: true for the first target, if its repository is new]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    all_services: Option<bool>,
     /// Weekly check: "data" also reads a thirteenth of the contents [default: data]
     #[arg(long, value_name = "EXTENT", value_parser = Checks::ALL.map(<&str>::from))]
     check: Option<String>,
@@ -74,6 +78,18 @@ struct AddArgs {
     name: String,
     /// s3:https://SERVER/BUCKET[/PATH], or the absolute path of a folder
     location: String,
+}
+
+/// Let a target save all services, or only those that name it
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal backup target update --all-services offsite")]
+struct UpdateArgs {
+    /// Save the services that name no target, in place of the target that has done so
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", required = true)]
+    all_services: Option<bool>,
+    /// Name of the target
+    name: String,
 }
 
 /// List targets
@@ -141,6 +157,10 @@ impl TargetArgs {
                 LISTING.print(args.format.as_deref(), args.quiet, rows)
             }
             TargetCommand::Password(args) => args.run(context).await,
+            TargetCommand::Update(args) => {
+                let request = context.client.post(path(&args.name) + "/update");
+                follow(request.query_some("allServices", args.all_services)).await
+            }
             TargetCommand::Rm(args) => {
                 each::in_turn(&args.target, &|name| {
                     let request = context.client.delete(path(name));
@@ -177,9 +197,24 @@ fn target_row(target: &BackupTarget) -> Row {
             "Schedule",
             format!("{} {}", target.schedule, target.time_zone),
         ),
-        ("Keep", target.keep.clone()),
+        (
+            "Keep",
+            target.keep.clone()
+                + if target.is_append_only {
+                    " (by hand)"
+                } else {
+                    ""
+                },
+        ),
         ("State", state),
-        ("Services", target.services.join(", ")),
+        (
+            "Services",
+            if target.all_services {
+                "all".to_owned()
+            } else {
+                target.services.join(", ")
+            },
+        ),
         ("Image", target.image.clone()),
     ])
 }
@@ -201,6 +236,7 @@ impl AddArgs {
             check: self.check.unwrap_or_default(),
             without_state: self.without_state,
             has_further_lines,
+            all_services: self.all_services,
         };
         follow(
             context

@@ -17,6 +17,8 @@ const PAUSE: Duration = Duration::from_secs(30);
 const DOUBLINGS: u32 = 7;
 /// Time that a backup may take, or wait for its turn.
 const BACKUP_GRACE: Duration = Duration::from_hours(3);
+/// Time in which a new task sets up its data, before the first backup.
+const FIRST_DELAY: Duration = Duration::from_mins(3);
 const COPY_GRACE: Duration = Duration::from_mins(5);
 const PRUNE_PERIOD: Duration = Duration::from_hours(24);
 const CHECK_PERIOD: Duration = Duration::from_hours(7 * 24);
@@ -159,8 +161,27 @@ fn wanted_at(store: &Store, subject: &Subject, runs: &Runs, now: Timestamp) -> O
         }
         // A restore of the site needs a state that knows the services whose volumes are saved.
         (Chore::Backup, Data::State) if is_behind() => Some(now),
-        (Chore::Backup, _) => scheduled_at(store, subject, runs, now),
+        (Chore::Backup, _) => {
+            let times = [
+                scheduled_at(store, subject, runs, now),
+                first_at(store, subject, runs, now),
+            ];
+            times.into_iter().flatten().min()
+        }
     }
+}
+
+/// Returns the time of the first backup of a service's new data; `None` if the last backup has all volumes.
+fn first_at(store: &Store, subject: &Subject, runs: &Runs, now: Timestamp) -> Option<Timestamp> {
+    subject.service.as_ref()?;
+    let saved = &runs.contents.epochs;
+    let is_first = runs.succeeded_at.is_none();
+    // Earlier releases have not noted the volumes of every run.
+    let is_new = |one: &&Arc<Volume>| is_first || !saved.is_empty() && !saved.contains_key(&one.id);
+    let new = subject.covered(store).into_iter().filter(is_new);
+    let oldest = new.map(|one| unless_ahead(one.meta.created_at, now)).min();
+    let since = oldest.or(is_first.then_some(runs.since))?;
+    Some(since.max(runs.since).after(FIRST_DELAY))
 }
 
 fn newest_backup(store: &Store, target: &str) -> Option<Timestamp> {

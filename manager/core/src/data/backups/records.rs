@@ -94,7 +94,7 @@ pub(super) fn review(store: &Store, subjects: &[Subject], now: Timestamp) -> Vec
 
     let is_over = |record: &Protection| match store.service_by_name(&record.service) {
         // A service that is deployed again has no subjects until its tasks have started.
-        Some(service) => service.spec.backup.cover() == Cover::default(),
+        Some(service) => store.cover_of(&service.spec) == Cover::default(),
         None => record.service.is_empty() || now.since(record.meta.updated_at) > LIFETIME,
     };
     let over = store

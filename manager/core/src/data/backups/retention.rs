@@ -70,11 +70,11 @@ pub fn expired<'a>(
         if service.is_empty() {
             return Some(target.keep);
         }
-        let spec = &store.service_by_name(service)?.spec.backup;
+        let spec = &store.service_by_name(service)?.spec;
         // An automatic rollback or a changed target can leave a spec below its floor, although no request may.
         let floor = store.retention_floor(service).unwrap_or(target.keep);
-        let keep = spec.keep.unwrap_or(target.keep).at_least(floor);
-        (spec.target.as_deref() == Some(name)).then_some(keep)
+        let keep = spec.backup.keep.unwrap_or(target.keep).at_least(floor);
+        (store.target_of(spec) == Some(name)).then_some(keep)
     };
 
     let own = cluster.id.to_string();

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::object::backup::check::Damage;
-use shoal_proto::object::backup::{Chore, Runs};
-use shoal_proto::object::{Service, Volume, VolumeUser};
+use shoal_proto::object::backup::{Chore, Omission, Runs};
+use shoal_proto::object::{Service, Usage, Volume, VolumeKind, VolumeUser};
 use shoal_proto::time::Timestamp;
 
 use super::Subject;
 use super::retention::Snapshot;
-use super::subject::part_of;
+use super::subject::part_with;
 use crate::store::{Store, no_target};
 use crate::volumes::Reason;
 
@@ -99,14 +99,53 @@ pub fn of_part<'a>(
 /// first backup of its present data, and without a target.
 pub fn of_volume<'a>(store: &'a Store, volume: &'a Volume) -> Result<Option<Timestamp>, Doubt<'a>> {
     let of_user = |(service, user): (&'a Arc<Service>, &VolumeUser)| {
-        let spec = &service.spec;
-        let part = part_of(user.slot, Some(volume.node));
-        let runs = of_part(store, &spec.name, &part, spec.backup.target.as_ref()?);
+        let part = part_with(user.slot, volume);
+        let runs = of_part(
+            store,
+            &service.spec.name,
+            &part,
+            store.target_for(service, volume)?,
+        );
         Some(runs.and_then(|runs| runs.map_or(Ok(None), |runs| saved_at(runs, volume))))
     };
     let answers = store.slots_of_volume(volume).filter_map(of_user);
     let best = answers.max_by_key(|answer| (answer.clone().ok().flatten(), answer.is_err()));
     best.unwrap_or(Ok(None))
+}
+
+/// Returns the volumes without a backup, each with one of its services. Without a target, the cluster has none.
+pub fn omissions(store: &Store) -> impl Iterator<Item = (&Arc<Volume>, &Arc<Service>, Omission)> {
+    let has_targets = store.backup_targets().next().is_some();
+    let volumes = store.volumes().filter(move |_| has_targets);
+    volumes.filter_map(|volume| {
+        let slots = store.slots_of_volume(volume);
+        let users = slots.filter(|(_, user)| user.usage == Usage::Using);
+        let users = Vec::from_iter(users.map(|(service, _)| service));
+        if let Some(service) = users
+            .iter()
+            .find(|one| store.target_for(one, volume).is_some())
+        {
+            return (of_volume(store, volume) == Ok(None)).then_some((
+                volume,
+                *service,
+                Omission::NotYet,
+            ));
+        }
+
+        let is_settled = |one: &&Arc<Service>| {
+            let has_target = store.target_of(&one.spec).is_some();
+            store.declines_backups(&one.spec)
+                || has_target
+                    && (volume.kind == VolumeKind::Bind || one.spec.backup.command.is_some())
+        };
+        let service = *users.first().filter(|_| !users.iter().any(is_settled))?;
+        let omission = match store.target_of(&service.spec) {
+            _ if !volume.fits_shadow() => Omission::NoShadow,
+            None => Omission::NoTarget,
+            Some(_) => Omission::NoRoom,
+        };
+        Some((volume, service, omission))
+    })
 }
 
 fn saved_at<'a>(runs: &Runs, volume: &'a Volume) -> Result<Option<Timestamp>, Doubt<'a>> {

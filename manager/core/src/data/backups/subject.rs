@@ -6,8 +6,8 @@ use std::sync::Arc;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::backup::check::{Checks, Extent, PARTS};
 use shoal_proto::object::backup::{Chore, Contents, Runs, Target};
-use shoal_proto::object::{Service, Task, TaskState, Usage, Volume};
-use shoal_proto::spec::BackupSpec;
+use shoal_proto::object::{Service, Task, TaskState, Usage, Volume, VolumeKind, saved_name};
+use shoal_proto::spec::{BackupSpec, Cover};
 
 use super::soundness::is_in;
 use crate::store::Store;
@@ -27,7 +27,7 @@ pub struct Subject {
 
 #[derive(Debug, Clone)]
 pub enum Data {
-    /// At least one, all on one node, ordered by name.
+    /// At least one, all on one node, ordered by name. A bind is alone, so that its failure concerns no volume.
     Volumes(Vec<Arc<Volume>>),
     /// The output of the service's command in this task.
     Output(Arc<Task>),
@@ -38,7 +38,16 @@ pub enum Data {
     Packs(Extent),
 }
 
-pub(super) fn part_of(slot: u64, node: Option<NodeId>) -> String {
+/// Returns the key of the runs that save a volume for a slot.
+pub(super) fn part_with(slot: u64, volume: &Volume) -> String {
+    let part = part_of(slot, Some(volume.node));
+    match volume.kind {
+        VolumeKind::Bind => format!("{part}.{}", saved_name(&volume.name)),
+        _ => part,
+    }
+}
+
+fn part_of(slot: u64, node: Option<NodeId>) -> String {
     match (slot, node) {
         (0, Some(node)) => node.to_string(),
         _ => slot.to_string(),
@@ -49,7 +58,8 @@ impl Subject {
     /// The backups of services come first.
     pub fn all(store: &Store) -> Vec<Self> {
         let services = store.services().filter(|service| !service.pending_delete);
-        let protected = Vec::from_iter(services.filter(|one| !one.spec.backup.is_default()));
+        let protected =
+            Vec::from_iter(services.filter(|one| store.cover_of(&one.spec) != Cover::default()));
         let mut all = Vec::new();
         for service in &protected {
             all.extend(Self::backups_of(store, service));
@@ -74,7 +84,9 @@ impl Subject {
                     .has_state
                     .then(|| of_cluster(Chore::Backup, Data::State)),
             );
-            all.push(of_cluster(Chore::Prune, Data::Repository));
+            all.extend(
+                (!target.is_append_only).then(|| of_cluster(Chore::Prune, Data::Repository)),
+            );
             let extent = next_extent(store, target);
             all.extend(extent.map(|extent| of_cluster(Chore::Check, Data::Packs(extent))));
         }
@@ -82,23 +94,25 @@ impl Subject {
     }
 
     pub fn backups_of(store: &Store, service: &Arc<Service>) -> Vec<Self> {
-        let spec = &service.spec.backup;
-        let Some(target) = &spec.target else {
+        let Some(target) = store.target_of(&service.spec) else {
             return Vec::new();
         };
-        let parts = match spec.command {
-            Some(_) => {
-                Vec::from_iter(tasks(store, service).map(|(part, task)| (part, Data::Output(task))))
-            }
-            None => {
-                Vec::from_iter(slots(store, service).map(|(part, all)| (part, Data::Volumes(all))))
-            }
+        let has_command = service.spec.backup.command.is_some();
+        let is_saved = |volume: &Volume| {
+            (volume.kind == VolumeKind::Bind || !has_command)
+                && store.target_for(service, volume).is_some()
         };
+        let mut parts = Vec::new();
+        if has_command {
+            parts.extend(tasks(store, service).map(|(part, task)| (part, Data::Output(task))));
+        }
+        parts.extend(slots(store, service, is_saved).map(|(part, all)| (part, Data::Volumes(all))));
+
         let subject = |(part, data)| Self {
             chore: Chore::Backup,
             service: Some(Arc::clone(service)),
             part,
-            target: target.clone(),
+            target: target.to_owned(),
             data,
         };
         parts.into_iter().map(subject).collect()
@@ -113,7 +127,7 @@ impl Subject {
 
         let mut subjects = Vec::new();
         let mut seen = BTreeSet::new();
-        for (part, own) in slots(store, service) {
+        for (part, own) in slots(store, service, Volume::can_be_saved) {
             // One volume can connect all slots, and each search for its group would visit them all.
             if seen.contains(&own[0].id) {
                 continue;
@@ -185,9 +199,21 @@ impl Subject {
             } else if self.chore == Chore::Backup && last.is_some_and(|last| had_data(name, last)) {
                 contents.emptied.insert(name.clone());
             }
-            contents.epochs.insert(volume.id, volume.epoch);
         }
+        let covered = self.covered(store).into_iter();
+        contents.epochs = covered.map(|volume| (volume.id, volume.epoch)).collect();
         contents
+    }
+
+    /// Returns the volumes whose data a run saves, itself or as a dump.
+    pub fn covered<'a>(&'a self, store: &'a Store) -> Vec<&'a Arc<Volume>> {
+        let Data::Output(task) = &self.data else {
+            return self.volumes().iter().collect();
+        };
+        let volumes = store.volumes_of_slot(&task.service_name, task.slot);
+        let is_own =
+            |one: &&Arc<Volume>| Some(one.node) == task.node_id && one.kind != VolumeKind::Bind;
+        volumes.filter(is_own).collect()
     }
 
     pub fn volumes(&self) -> &[Arc<Volume>] {
@@ -238,8 +264,12 @@ fn next_extent(store: &Store, target: &Target) -> Option<Extent> {
     }
 }
 
-/// Returns the volumes of each slot. Slots with the same volumes count once.
-fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<Arc<Volume>>)> {
+/// Returns the wanted volumes of each slot. Slots with the same volumes count once.
+fn slots(
+    store: &Store,
+    service: &Service,
+    is_wanted: impl Fn(&Volume) -> bool,
+) -> impl Iterator<Item = (String, Vec<Arc<Volume>>)> {
     let is_stopped = service.spec.mode.is_stopped();
     let mut slots = BTreeMap::<_, Vec<_>>::new();
     for volume in store.volumes_of_service(&service.spec.name) {
@@ -250,9 +280,9 @@ fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<
         {
             let has_data =
                 user.usage == Usage::Using || is_stopped && matches!(user.usage, Usage::Vacated(_));
-            if has_data && volume.can_be_saved() {
+            if has_data && is_wanted(volume) {
                 slots
-                    .entry((user.slot, volume.node))
+                    .entry((user.slot, volume.node, part_with(user.slot, volume)))
                     .or_default()
                     .push(Arc::clone(volume));
             }
@@ -262,10 +292,10 @@ fn slots(store: &Store, service: &Service) -> impl Iterator<Item = (String, Vec<
     let mut seen = BTreeSet::new();
     slots
         .into_iter()
-        .filter_map(move |((slot, node), mut volumes)| {
+        .filter_map(move |((.., part), mut volumes)| {
             volumes.sort_by(|one, other| one.name.cmp(&other.name));
             let is_new = seen.insert(Vec::from_iter(volumes.iter().map(|volume| volume.id)));
-            is_new.then(|| (part_of(slot, Some(node)), volumes))
+            is_new.then_some((part, volumes))
         })
 }
 

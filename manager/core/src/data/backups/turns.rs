@@ -7,7 +7,7 @@ use super::due::{next_run, wanted};
 use super::{Data, Subject};
 use crate::store::Store;
 
-/// Largest number of runs of one chore, on one node and in all.
+/// Largest number of runs of one chore and target, on one node and in all. A stuck target thus delays no other one.
 const ON_A_NODE: usize = 2;
 const IN_ALL: usize = 16;
 
@@ -38,6 +38,7 @@ fn is_same(one: &Subject, other: &Subject) -> bool {
     (one.chore, one.service_name(), &one.part) == (other.chore, other.service_name(), &other.part)
 }
 
+/// The runs of other targets need not wait: the node gives them a second shadow.
 fn shares_shadow(one: &Subject, other: &Subject) -> bool {
     let mut volumes = one.volumes().iter();
     volumes.any(|volume| other.volumes().iter().any(|theirs| theirs.id == volume.id))
@@ -54,9 +55,14 @@ fn may_begin(subject: &Subject, running: &[Subject]) -> bool {
             of_target.all(|one| one.chore != Chore::Prune)
         }
     };
-    let clashes = |one: &Subject| is_same(one, subject) || shares_shadow(one, subject);
-    let alike = running.iter().filter(|one| one.chore == subject.chore);
+    let mut alike = running
+        .iter()
+        .filter(|one| (one.chore, &one.target) == (subject.chore, &subject.target));
     let on_node = alike.clone().filter(|one| one.node() == subject.node());
 
-    is_free && alike.count() < IN_ALL && on_node.count() < ON_A_NODE && !running.iter().any(clashes)
+    is_free
+        && on_node.count() < ON_A_NODE
+        && alike.clone().count() < IN_ALL
+        && !alike.any(|one| shares_shadow(one, subject))
+        && !running.iter().any(|one| is_same(one, subject))
 }

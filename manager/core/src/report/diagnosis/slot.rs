@@ -99,6 +99,8 @@ fn of_current(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
     } else if node.is_none_or(|node| !node.status.is_responsive()) {
         Finding::problem(Kind::NodeDown, "the task's node does not answer")
             .advise("check the node's daemon, and its path to the managers")
+    } else if status.is_paused {
+        Finding::problem(Kind::Blocked, &status.error)
     } else if status.is_out_of_service {
         Finding::note(
             Kind::NodeDown,

@@ -52,7 +52,7 @@ pub(crate) fn judge<'a>(
         (SlotState::GivenUp, ended)
     } else if lineage.is_looping(now) {
         (SlotState::Looping, ended)
-    } else if current.is_some_and(|task| task.is_serving()) {
+    } else if current.is_some_and(|task| task.is_serving() && !task.status.is_paused) {
         (SlotState::Well, None)
     } else {
         let failed = ended.filter(|task| !has_completed || crashed_at(task).is_some());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::backup::{Chore, Protection, Runs};
 use shoal_proto::object::{Service, Volume};
+use shoal_proto::spec::Cover;
 use shoal_proto::volume::Storage;
 
 use super::{Kind, Trouble};
@@ -49,13 +50,16 @@ pub(super) fn of_service(store: &Store, service: &Service) -> Vec<Trouble> {
     };
     let ended = cover::ended(store, service);
     let mut all = Vec::from_iter(ended.map(|(volume, lost)| of_cover(&spec.name, volume, lost)));
-    if spec.backup.is_default() {
+    if store.cover_of(spec) == Cover::default() {
         return all;
     }
 
     let record = store.protection(&spec.name);
     all.extend(record.into_iter().flat_map(|one| of_record(one)));
     all.extend(record.into_iter().flat_map(|one| of_anonymous(one)));
+    all.extend(record.and_then(|one| of_pipe(one)));
+    let binds = cover::unsaved_binds(store, service).into_iter();
+    all.extend(binds.map(|path| of_bind(&spec.name, path)));
     all.extend(of_target(store, service));
     // Standbys are chosen together with the beginning of their record.
     let parts = record.iter().flat_map(|record| record.parts.values());
@@ -111,6 +115,25 @@ fn of_anonymous(record: &Protection) -> Vec<Trouble> {
         .collect()
 }
 
+fn of_bind(name: &str, path: &str) -> Trouble {
+    let detail = format!("the bound path {path:?} is not saved");
+    let cure = format!("shoal service update --backup-binds {name}");
+    about(name, Kind::BackupGap, &detail, &cure).with_advice(format!(
+        "save it with `{cure}`, or leave it out with `shoal backup accept {name}`"
+    ))
+}
+
+fn of_pipe(record: &Protection) -> Option<Trouble> {
+    let mut all = record.parts.values().flat_map(|part| part.runs.values());
+    all.find(|runs| runs.contents.has_blind_pipe)?;
+    let name = &record.service;
+    let detail = "the backup command has a pipe in a shell that lacks pipefail, so a failed dump counts as good";
+    Some(about(name, Kind::BackupGap, detail, &why(name)).with_advice(format!(
+        "drop the pipe from --backup-command, because restic compresses, or write it as `bash -o pipefail -c '…'`; \
+         then run `shoal backup run {name}`"
+    )))
+}
+
 fn why(service: &str) -> String {
     format!("shoal service why {service}")
 }
@@ -139,8 +162,12 @@ fn of_doubt(service: &str, doubt: &Doubt<'_>) -> Trouble {
 
 fn of_target(store: &Store, service: &Arc<Service>) -> Option<Trouble> {
     let own = &service.spec.name;
-    let name = service.spec.backup.target.as_ref()?;
+    let name = store.target_of(&service.spec)?;
     let subjects = Subject::backups_of(store, service);
+    if subjects.is_empty() && service.spec.backup.target.is_none() {
+        return None;
+    }
+
     let of_subject = |subject: &Subject| {
         let part = soundness::of_part(store, own, &subject.part, name).err();
         let mut volumes = subject.volumes().iter();
@@ -155,8 +182,8 @@ fn of_target(store: &Store, service: &Arc<Service>) -> Option<Trouble> {
 
     if subjects.is_empty() && store.running_tasks(service.id) > 0 {
         let detail = format!(
-            "the backups of {own} save nothing, because its volumes are on shared storage, or read-only in \
-             several tasks"
+            "the backups of {own} save nothing, because it has no volume with data, or only on shared storage, or \
+             read-only in several tasks"
         );
         let cure = "shoal volume ls --cluster";
         return Some(about(own, Kind::BackupFailed, &detail, cure));
@@ -166,7 +193,7 @@ fn of_target(store: &Store, service: &Arc<Service>) -> Option<Trouble> {
     let subject = subjects.iter().find(|one| one.node() == Some(node))?;
     let node = store.node_name(node);
     let detail = format!("the data of {own} and its backups in {name} are both on {node}");
-    let volume = subject.volumes().first();
+    let volume = subject.volumes().first().filter(|one| one.can_be_saved());
     let cure = volume.map_or(ADD.to_owned(), |one| {
         format!("shoal volume move {} NODE", one.name)
     });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{MoveCause, Service, Task, Usage, Volume, VolumeKind};
+use shoal_proto::object::{MoveCause, Service, Standing, Task, Usage, Volume, VolumeKind};
 
 use super::{Kind, Trouble, is_plain};
 use crate::slot::outgoing;
@@ -17,6 +17,7 @@ const LEFT: &str = "has data that its service does not see";
 /// Returns the troubles of the whole cluster, with those of removed services. Tasks may repeat a trouble.
 pub fn all(store: &Store) -> Vec<Trouble> {
     let mut all = Vec::from_iter(store.volumes().filter_map(|one| left(store, one)));
+    all.extend(store.volumes().filter_map(|one| doubted(store, one)));
     all.extend(store.volumes_moving().filter_map(|one| unmoved(store, one)));
     all.extend(store.volumes().filter_map(|one| lost(store, one)));
     all.extend(store.services().filter_map(|one| missed(store, one)));
@@ -32,7 +33,7 @@ pub(super) fn of_service(store: &Store, service: &Service) -> Vec<Trouble> {
     let volumes = store.volumes_of_service(&service.spec.name);
     all.extend(
         volumes
-            .flat_map(|one| [lost(store, one), unmoved(store, one)])
+            .flat_map(|one| [lost(store, one), doubted(store, one), unmoved(store, one)])
             .flatten(),
     );
     // A job whose task waits for its volume would merely count as running.
@@ -108,6 +109,34 @@ fn left(store: &Store, volume: &Volume) -> Option<Trouble> {
     Some(trouble.with_detail(detail).with_advice(advice))
 }
 
+/// A task that waits for such a volume has a trouble of its own.
+fn doubted(store: &Store, volume: &Volume) -> Option<Trouble> {
+    (volume.standing == Standing::InDoubt).then_some(())?;
+    let task = store
+        .tasks_of_volume(volume)
+        .find(|task| task.is_serving())?;
+    let Volume {
+        name, node_name, ..
+    } = volume;
+    let reason = Reason::InDoubt;
+    let detail = format!(
+        "{} runs with {} on {node_name}, but {reason}",
+        task.service_name,
+        volume.title()
+    );
+    let trouble = about(
+        volume,
+        Kind::DataLeft,
+        LEFT,
+        &format!("shoal volume use {name} NODE"),
+    );
+    Some(
+        trouble
+            .with_detail(detail)
+            .with_advice(reason.cure(store, volume)),
+    )
+}
+
 /// Returns the command that lists the ways back to left data, if that is out of reach and has backups.
 fn lost_by(store: &Store, volume: &Volume) -> Option<String> {
     Reason::of_absence(store, volume.node)?;
@@ -115,7 +144,7 @@ fn lost_by(store: &Store, volume: &Volume) -> Option<String> {
         .users
         .iter()
         .filter_map(|user| store.service_by_name(&user.service));
-    let service = services.find(|one| one.spec.backup.target.is_some())?;
+    let service = services.find(|one| store.target_for(one, volume).is_some())?;
     Some(format!("shoal service why {}", service.spec.name))
 }
 

@@ -173,7 +173,7 @@ kinds! {
     /// The folder of a target is out of reach, or its repository was replaced or repaired, or has lost a last backup.
     BackupMissing = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_UNSOUND,
         metric: Metric::BackupProblems("missing");
-    /// A volume has become empty, or an anonymous one has data, until `backup accept`.
+    /// Data is empty or unsaved, until `backup accept`; or a pipe can hide a failed dump.
     BackupGap = Bad, Backup, health: Health::Unprotected, why: Why::Backup, doctor: BACKUP_GAP,
         metric: Metric::BackupProblems("gap");
     /// A volume has lost its backups or standby copies without a request, until `backup accept`.

@@ -1,5 +1,6 @@
 //! Schedules, retention, standby copies and restores.
 
+mod everything;
 mod losses;
 mod soundness;
 
@@ -240,7 +241,6 @@ fn settings_that_protect_nothing_are_refused() {
     for (spec, cause) in [
         (unknown, "target attic not found"),
         (untimely, "of shoal.backup-schedule"),
-        (saved(replicated("a", 1)), "needs a named volume"),
         (
             copied(with_affinity(single("a"), VolumeAffinity::None), 1),
             "another volume affinity",
@@ -251,6 +251,11 @@ fn settings_that_protect_nothing_are_refused() {
             .request(ControlRequest::CreateService(Box::new(spec)));
         assert!(refusal.unwrap_err().message.contains(cause), "{cause}");
     }
+
+    // Only its node can tell that an image has no volume.
+    let stateless = site.start(saved(replicated("a", 1)));
+    assert_eq!(site.faults(), [Kind::BackupFailed]);
+    site.remove(stateless);
 
     site.order(BackupRequest::RemoveTarget("shelf".into()));
     assert_eq!(site.faults(), [Kind::BackupFailed]);

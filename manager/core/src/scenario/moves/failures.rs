@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,8 +96,7 @@ fn a_cluster_that_is_recovered_during_the_last_pass_asks_the_user() {
     let mut cluster = Cluster::clone(site.world.store.cluster().unwrap());
     cluster.recovery = Some(Recovery {
         version: site.world.store.version() + 1,
-        former_managers: BTreeMap::new(),
-        is_unconfirmed: false,
+        ..Recovery::default()
     });
     site.world.apply(&[Change::update(cluster)]);
     site.world.fail_over();

@@ -2,6 +2,7 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::backups::{BACKUP, BACKUP_COMMAND, BACKUP_SCHEDULE, VOLUME_COPIES};
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{BackupSpec, ServiceSpec, VolumeAffinity};
 
@@ -33,21 +34,28 @@ pub(crate) fn check(
     }
     // A removed target must not block other updates.
     let is_new = own.is_none_or(|own| own.spec.backup.target != *target);
-    match target {
+    let has_lost_default = !is_new && own.is_some_and(|own| own.spec.backup == spec.backup);
+    match store.own_target(spec) {
         Some(name) if is_new && store.backup_target(name).is_none() => {
             return refuse(no_target(name).message);
         }
-        Some(_) if !has_volumes && command.is_none() => {
+        // Only the nodes find the unnamed volumes of an image.
+        Some(_) if !has_volumes && command.is_none() && !store.allows(Feature::Data) => {
             return refuse(format!(
                 "{BACKUP} needs a named volume on the node's own disk, or {BACKUP_COMMAND}"
             ));
         }
-        None if schedule.is_some() || command.is_some() => {
+        Some(_) => {}
+        None if target.is_some() => store.require(Feature::Backups, "--backup none")?,
+        None if (schedule.is_some() || command.is_some())
+            && store.default_target().is_none()
+            && !has_lost_default =>
+        {
             return refuse(format!(
                 "{BACKUP_SCHEDULE} and {BACKUP_COMMAND} need a target in {BACKUP}"
             ));
         }
-        _ => {}
+        None => {}
     }
     if command.is_some() && spec.mode.is_job() {
         return refuse(format!(

@@ -46,12 +46,14 @@ fn cluster() -> Object {
     cluster.spec.boots_alone = Some(true);
     cluster.spec.secret_storage = Some(shoal_proto::spec::SecretStorage::All);
     cluster.first_level = 4;
+    cluster.default_target = Some(Default::default());
     cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
     cluster.spec.image_policy.enforcement = shoal_proto::spec::Enforcement::Refuse;
     cluster.recovery = Some(Recovery {
+        base_version: 1,
         is_unconfirmed: true,
         ..Recovery::default()
     });
@@ -108,6 +110,7 @@ fn guard() -> StoredGuard {
 fn node() -> Object {
     let mut node = Node::default();
     node.status.silent = true;
+    node.reported_after = Some(1);
     node.status.cut_off_at = Timestamp(1);
     node.status.twin = Some([10, 1, 0, 1].into());
     node.description = Some(NodeDescription {
@@ -176,6 +179,7 @@ fn service() -> Object {
         pause: Some(Duration::from_secs(1)),
         copies: 1,
         copy_period: Some(Duration::from_secs(10)),
+        has_binds: Some(true),
     };
     let route = "a.test/api:80,certificate=site,sticky,allow=10.0.0.0/8,password=staff,open";
     service.spec.routes = parse_routes(route).unwrap();
@@ -248,6 +252,7 @@ fn task() -> Object {
     task.status.is_out_of_service = true;
     task.status.is_shortage = true;
     task.status.is_starving = true;
+    task.status.is_paused = true;
     task.status.halt = Some(shoal_proto::object::Halt::Stopped);
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
@@ -332,6 +337,7 @@ fn target() -> Target {
         repository_id: "1".into(),
         checks: Checks::Data,
         options: vec!["s3.bucket-lookup=path".into()],
+        is_append_only: true,
     }
 }
 
@@ -344,6 +350,7 @@ fn protection() -> Object {
         ..Runs::default()
     };
     runs.contents.filled.insert("rows".into());
+    runs.contents.has_blind_pipe = true;
     part.runs = [(Chore::Backup, runs), (Chore::Check, Runs::default())].into();
     record.inspections = [("1".into(), Inspection::default())].into();
     record.trials = [("2".into(), Timestamp(1))].into();

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 use shoal_proto::network::encryption::Coverage;
+use shoal_proto::object::backup::Protection;
 use shoal_proto::object::image::KeptImage;
 use shoal_proto::object::stack::Stack;
 use shoal_proto::object::{
-    Cluster, Inherited, NodeDescription, Service, Task, TaskStatus, Volume, VolumeKind,
+    Cluster, Inherited, Node, NodeDescription, Service, Task, TaskStatus, Volume, VolumeKind,
 };
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
@@ -45,7 +46,12 @@ impl Restrict for Change {
                 .iter_mut()
                 .for_each(|change| change.restrict(level)),
             Self::Task { patch, .. } => patch.status.restrict(level),
-            Self::Node { patch, .. } => patch.description.restrict(level),
+            Self::Node { patch, .. } => {
+                patch.description.restrict(level);
+                patch
+                    .reported_after
+                    .take_if(|_| !Feature::Census.is_in(level));
+            }
             // No other patch has gained a field, and a new task has found nothing yet.
             Self::Service { .. } | Self::NewTask(_) | Self::Delete { .. } => {}
         }
@@ -57,10 +63,11 @@ impl Restrict for Object {
         match self {
             Self::Stack(stack) => stack.restrict(level),
             Self::Cluster(cluster) => cluster.restrict(level),
-            Self::Node(node) => Arc::make_mut(node).description.restrict(level),
+            Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
             Self::Task(task) => task.restrict(level),
             Self::Volume(volume) => volume.restrict(level),
+            Self::Protection(record) => record.restrict(level),
             Self::KeptImage(kept) => kept.restrict(level),
             // The other kinds have gained no field, and requests for a newer kind are refused below its level.
             _ => {}
@@ -73,6 +80,19 @@ impl Restrict for Cluster {
         self.spec.reset_extensions_above(level);
         if !Feature::Encryption.is_in(level) {
             self.encryption_coverage = Coverage::Chosen;
+        }
+        if let Some(recovery) = self
+            .recovery
+            .as_mut()
+            .filter(|_| !Feature::Census.is_in(level))
+        {
+            recovery.base_version = 0;
+        }
+        if !Feature::Backups.is_in(level) {
+            self.default_target = None;
+            for target in self.backup_targets.values_mut() {
+                target.is_append_only = false;
+            }
         }
         if !Feature::Guards.is_in(level) {
             self.port_guards.clear();
@@ -90,6 +110,26 @@ impl Restrict for Cluster {
 impl Restrict for KeptImage {
     fn restrict(&mut self, level: u32) {
         self.image.needs_login &= Feature::PrivateImages.is_in(level);
+    }
+}
+
+impl Restrict for Protection {
+    fn restrict(&mut self, level: u32) {
+        for runs in self
+            .parts
+            .values_mut()
+            .flat_map(|part| part.runs.values_mut())
+        {
+            runs.contents.has_blind_pipe &= Feature::Backups.is_in(level);
+        }
+    }
+}
+
+impl Restrict for Node {
+    fn restrict(&mut self, level: u32) {
+        self.description.restrict(level);
+        self.reported_after
+            .take_if(|_| !Feature::Census.is_in(level));
     }
 }
 
@@ -170,6 +210,7 @@ impl Restrict for TaskStatus {
         if !Feature::Ends.is_in(level) {
             self.halt = None;
         }
+        self.is_paused &= Feature::Backups.is_in(level);
     }
 }
 

@@ -8,6 +8,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::extension::HOLD_LEVEL;
 use shoal_proto::level::Feature;
+use shoal_proto::object::backup::BackupRequest;
 
 use crate::store::Store;
 
@@ -18,6 +19,7 @@ const fn needs_of(request: &ControlRequest) -> &'static [(Feature, &'static str)
 
     match request {
         R::ResumeSlot { .. } => &[(Feature::Ends, "starting a stopped task")],
+        R::Backups(BackupRequest::SetDefault(_)) => &[(Feature::Backups, "--all-services")],
         // Specs also come from stacks and rollbacks, so their validation asks `specs`.
         R::StoreTag(_)
         | R::ReportImages { .. }

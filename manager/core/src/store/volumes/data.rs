@@ -205,6 +205,7 @@ impl Store {
             promotes_standby: has_standby
                 && spec.volume_affinity.is_none()
                 && self.volume_affinity(spec) == VolumeAffinity::Preferred,
+            omits_binds: spec.backup.target.is_some(),
         }
     }
 

@@ -17,8 +17,9 @@ use shoal_proto::object::{Standing, Task, Usage, Volume, VolumeKind, VolumeUser}
 use shoal_proto::spec::{
     Availability, ContainerSpec, Mount, ServiceMode, ServiceSpec, VolumeAffinity,
 };
-use shoal_proto::volume::Storage;
+use shoal_proto::volume::{Origin, Storage};
 
+use super::found::is_live;
 use crate::store::Store;
 use crate::store::constraint::all_match;
 
@@ -260,6 +261,22 @@ impl Store {
         let is_tied = self.affinity_of_task(task) != VolumeAffinity::None;
         let mounts = task.spec.container.named_volumes();
         mounts.filter(move |mount| is_tied && self.counts_for(task, mount))
+    }
+
+    /// Returns whether a task has a named volume that the store has not seen in use, and that no user has chosen or
+    /// restored.
+    pub(crate) fn begins_volume(&self, task: &Task) -> bool {
+        let has_data = |volume: &Arc<Volume>| {
+            volume.standing == Standing::Chosen
+                || !volume.replaced_at.is_zero()
+                || (volume.origin != Origin::New || !volume.is_reported())
+                    && volume.users.iter().any(|user| is_live(user.usage))
+        };
+        self.tying_mounts(task).any(|mount| {
+            let best = self.best_namesakes(task, mount).into_iter();
+            let own = self.own_volume(task, mount).into_iter();
+            !own.chain(best.flat_map(|(_, best)| best)).any(has_data)
+        })
     }
 
     /// Returns the ties of a task as if it had no node.
