@@ -142,7 +142,7 @@ impl BuildClient {
     /// Lists the files of an image with all that a build decides.
     fn files(&self, image: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let container = self.ok(&format!("create {image} /x"))?;
-        let exported = self.command(&["export", &container]).output()?;
+        let exported = crate::command::output(&mut self.command(&["export", &container]))?;
         self.ok(&format!("rm {container}"))?;
         ensure!(exported.status.success(), "cannot export {image}");
         let mut files = BTreeMap::new();

@@ -2,8 +2,13 @@
 
 use std::io::Write;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
+
+/// A command that hangs fails its test with its own name, before the runner ends the test.
+const TIME_LIMIT: Duration = Duration::from_mins(10);
 
 /// Exit status and output of a program.
 #[derive(Debug, Clone)]
@@ -45,26 +50,44 @@ pub fn command(program: &str, args: &[&str]) -> Command {
 
 /// Runs a program and waits for its exit. Fails if it cannot start.
 pub fn run(program: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
-    let output = command(program, args)
-        .output()
-        .with_context(|| format!("cannot start {program}"))?;
-    Ok(said(&output))
+    Ok(said(&output(&mut command(program, args))?))
+}
+
+/// Runs a command, and waits for its exit up to the time limit.
+pub fn output(command: &mut Command) -> anyhow::Result<Output> {
+    let child = start(command)?;
+    wait(child, command, TIME_LIMIT)
+}
+
+fn start(command: &mut Command) -> anyhow::Result<Child> {
+    let child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    child.with_context(|| format!("cannot start {}", command.get_program().display()))
+}
+
+fn wait(child: Child, command: &Command, limit: Duration) -> anyhow::Result<Output> {
+    let pid = child.id().to_string();
+    let (sender, output) = mpsc::channel();
+    std::thread::spawn(move || drop(sender.send(child.wait_with_output())));
+    let Ok(output) = output.recv_timeout(limit) else {
+        run("kill", &["-KILL", &pid])?;
+        bail!("{command:?} has not ended within {limit:?}");
+    };
+    Ok(output?)
 }
 
 /// Runs a program with `input` on its standard input and waits for its exit. Fails if it cannot
 /// start.
 pub fn run_with_input(mut command: Command, input: &[u8]) -> anyhow::Result<CommandOutput> {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
+    let mut child = start(command.stdin(Stdio::piped()))?;
     let mut stdin = child.stdin.take().context("no standard input")?;
     let input = input.to_vec();
     // Ignore write errors: a program that rejects its input may exit early, and its own error
     // message is more useful.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
-    let output = child.wait_with_output()?;
+    let output = wait(child, &command, TIME_LIMIT)?;
     drop(writer.join());
     Ok(said(&output))
 }
@@ -85,5 +108,21 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_hangs_is_named() {
+        let mut hanging = command("sleep", &["600"]);
+        let child = start(&mut hanging).unwrap();
+        let error = wait(child, &hanging, Duration::from_millis(10)).unwrap_err();
+        assert!(
+            error.to_string().contains(r#""sleep" "600" has not ended"#),
+            "{error}"
+        );
     }
 }

@@ -34,6 +34,8 @@ pub(crate) type Rows = BTreeMap<String, u64>;
 pub(crate) struct Ledger {
     /// Number of writes to each guarded volume.
     pub(crate) acknowledged: Mutex<Rows>,
+    /// The same for the volumes of the removed vault, which a restore of the cluster can bring back.
+    pub(crate) shelved: Mutex<Rows>,
     /// Number of the vault's writes at each time at which a manager has asked for a point, by that manager's clock.
     pub(crate) acknowledged_at: Mutex<BTreeMap<Timestamp, u64>>,
     /// The standby copy or restored copy of each volume that was opened last.
@@ -186,7 +188,8 @@ impl Volumes {
         let mut copies = self.copies.lock();
         let mut ledger = self.ledger.acknowledged.lock();
         for name in names(task).filter(|name| is_guarded(name)) {
-            let acknowledged = ledger.entry(name.clone()).or_default();
+            let shelved = self.ledger.shelved.lock().get(&name).copied().unwrap_or(0);
+            let acknowledged = ledger.entry(name.clone()).or_insert(shelved);
             match copies.iter_mut().find(|copy| copy.is_visible_as(&name)) {
                 Some(copy) if copy.writes == *acknowledged => {
                     copy.writes += 1;

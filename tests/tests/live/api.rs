@@ -147,7 +147,10 @@ fn both_clis_handle_images_volumes_and_networks() -> anyhow::Result<()> {
         let tag = format!("copy:{number}");
         cli.ok(&format!("tag {NAME} {tag}"))?;
         contains(&cli.ok("images --format {{.Repository}}:{{.Tag}}")?, &tag)?;
-        let archive = command(program, &["-H", &cli.socket, "save", &tag]).output()?;
+        let archive = shoal_tests::command::output(&mut command(
+            program,
+            &["-H", &cli.socket, "save", &tag],
+        ))?;
         ensure!(archive.status.success());
         cli.ok(&format!("rmi {tag}"))?;
         contains(&cli.with_input("load", &archive.stdout)?.ok()?, &tag)?;

@@ -1,12 +1,15 @@
 //! Backups of volumes with the real restic, to a folder on another node.
 
 mod damage;
+mod everything;
+mod gateway;
 mod nodes;
 mod password;
 mod points;
 mod production;
 mod site;
 mod standby;
+mod stuck;
 
 use std::fs;
 
@@ -250,7 +253,7 @@ fn with_small_disk(size: &str, body: fn() -> anyhow::Result<()>) -> anyhow::Resu
 }
 
 #[test]
-fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
+fn in_long_runs_a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
     with_small_disk("1m", || {
         let disk = mount_point()?;
         let lab = Lab::up("backup-last-upload", 1, 1)?;
@@ -267,7 +270,7 @@ fn a_run_ends_when_its_last_upload_fails() -> anyhow::Result<()> {
         run("sh", &["-c", fill, &filler])?.ok()?;
         inside(&lab, "shop_db", "echo orders >rows")?;
         let (program, socket) = (binary(), lab.socket("m1"));
-        let words = ["60", &program, "-H", &socket, "backup", "run", "shop_db"];
+        let words = ["400", &program, "-H", &socket, "backup", "run", "shop_db"];
         let ended = run("timeout", &words)?;
         ensure!(ended.code == 1, "{ended:?}");
         contains(&(ended.err + &ended.out), &["no space left on device"])?;

@@ -115,7 +115,7 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
     )?;
     lab.ok("m1", &format!("rmi {only}"))?;
     let update = ["service", "update", "-d", "--image", only, "only"];
-    let told = lab.docker_command("m2", &update).output()?.stderr;
+    let told = shoal_tests::command::output(&mut lab.docker_command("m2", &update))?.stderr;
     let told = String::from_utf8_lossy(&told);
     ensure!(told.starts_with("keeping the image that runs as"), "{told}");
 

@@ -228,6 +228,7 @@ impl Job {
             summary: SavedSummary {
                 total_bytes_processed: bytes,
             },
+            ..Saved::default()
         };
         let outcome = Outcome {
             id: saved.id.clone(),

@@ -23,10 +23,52 @@ const RECOVERY: Duration = Duration::from_secs(10);
 /// Time in which agents have to find the only manager that is left.
 const RECONNECTION: Duration = Duration::from_secs(45);
 
+/// A backup of the cluster's state.
+pub(super) struct Saved {
+    backup: Backup,
+    /// No object in the backup has a higher version.
+    version: u64,
+}
+
+impl Saved {
+    pub(super) async fn of(host: &Host) -> Result<Self, String> {
+        let saving = host.ask_manager(|manager| async move {
+            let backup = manager.backup().await?;
+            let version = manager.local().version();
+            Ok(Self { backup, version })
+        });
+        saving.await
+    }
+}
+
 impl Run {
-    /// Lets a disaster strike while clients work. `backup` is from the beginning of the run, and was made on
-    /// the first host.
-    pub(super) async fn suffer(&self, disaster: Disaster, backup: Backup) -> Result<(), String> {
+    /// Makes a backup at any moment of the faults, if the run is to restore one. Returns `None` if the first host has no
+    /// manager that answers then, and in some runs that keep the backup from their beginning.
+    pub(super) async fn back_up_any_time(&self) -> Option<Saved> {
+        let mut random = self.world.random("backup");
+        if self.plan.disaster != Some(Disaster::Restore) || random.random_ratio(1, 4) {
+            return None;
+        }
+
+        let end = self
+            .plan
+            .steps
+            .iter()
+            .map(|step| step.at + step.lasts)
+            .max()?;
+        // The tasks of the duties begin their volumes just now.
+        if random.random() {
+            sleep(end.mul_f64(random.random())).await;
+        }
+        let saved = tokio::time::timeout(RECOVERY, Saved::of(&self.world.hosts()[0])).await;
+        let saved = saved.ok()?.ok()?;
+        self.world
+            .event(format!("a backup has the version {}", saved.version));
+        Some(saved)
+    }
+
+    /// Lets a disaster strike while clients work. `backup` was made on the first host.
+    pub(super) async fn suffer(&self, disaster: Disaster, backup: Saved) -> Result<(), String> {
         let mut random = self.world.random("disaster");
         let hosts = self.world.hosts();
         let host = match disaster {
@@ -140,9 +182,9 @@ impl Run {
     }
 
     /// Continues the cluster on one manager while the others are off. Then they come back.
-    async fn recover(&self, survivor: &Host, backup: Option<Backup>) -> Result<(), String> {
+    async fn recover(&self, survivor: &Host, saved: Option<Saved>) -> Result<(), String> {
         self.world.ledger().data.lock().pause();
-        let is_restore = backup.is_some();
+        let saved_in = saved.as_ref().map(|saved| saved.version);
         let store = || survivor.manager().map(|manager| manager.local());
         let before = store().unwrap_or_default();
         let recovering = survivor.ask(|node| async move {
@@ -154,8 +196,8 @@ impl Run {
                 force: true,
                 ..RestoreRequest::default()
             };
-            match backup {
-                Some(backup) => node.restore(replace, backup).await,
+            match saved {
+                Some(saved) => node.restore(replace, saved.backup).await,
                 None => node.init(alone).await,
             }
         });
@@ -168,10 +210,10 @@ impl Run {
         let after = store().unwrap_or_default();
         for register in before.configs() {
             let kept = after.config(register.id).map(|kept| kept.meta);
-            if is_restore && kept.is_none_or(|kept| kept.updated_at != kept.created_at) {
+            if saved_in.is_some_and(|version| kept.is_none_or(|kept| kept.version > version)) {
                 return Err("the restored cluster does not have the state of the backup".to_owned());
             }
-            if !is_restore && kept.is_none_or(|kept| kept.version < register.meta.version) {
+            if saved_in.is_none() && kept.is_none_or(|kept| kept.version < register.meta.version) {
                 return Err("the recovery has lost a write that the survivor had".to_owned());
             }
         }

@@ -46,6 +46,11 @@ impl Run {
             recovery = self.pass_days() => recovery?,
             never = self.follow_problems() => never,
         };
+        self.end_duties().await?;
+        Ok(format!("duties with {recovery}"))
+    }
+
+    pub(super) async fn end_duties(&self) -> Result<(), String> {
         self.world.outside().lacks_images = false;
         let end = || async { self.send(duties::remove(&self.store()?)).await };
         self.expect("end its duties", DONE_WITHIN, end).await?;
@@ -53,8 +58,9 @@ impl Run {
 
         // The checks cannot tell what a disaster makes of volumes without a service.
         let mut acknowledged = self.world.ledger().acknowledged.lock();
-        acknowledged.retain(|name, _| !PROTECTED.contains(&name.as_str()));
-        Ok(format!("duties with {recovery}"))
+        let of_vault = acknowledged.extract_if(.., |name, _| PROTECTED.contains(&name.as_str()));
+        self.world.ledger().shelved.lock().extend(of_vault);
+        Ok(())
     }
 
     /// The states of the new day lack their images. That is a lasting problem, and a trap for the prune.

@@ -12,6 +12,7 @@ use shoal_proto::spec::NodeRole;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::disaster::Saved;
 use super::duties::DONE_WITHIN;
 use super::{Disaster, Fault, Plan, Step, moves, observe, pick};
 use crate::checks::{
@@ -52,8 +53,8 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         plan = plan.for_moves();
     }
     world.event(format!(
-        "{} managers, {} workers, {:?}",
-        plan.managers, plan.workers, plan.conditions
+        "{} managers, {} workers, {:?}, disaster {:?}",
+        plan.managers, plan.workers, plan.conditions, plan.disaster
     ));
     let workload = Workload::new(world.clone());
     let run = Run {
@@ -70,9 +71,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
 
     run.command_until("create its data", data::create).await?;
     let first = &run.world.hosts()[0];
-    let backup = first
-        .ask_manager(|manager| async move { manager.backup().await })
-        .await?;
+    let first_backup = Saved::of(first).await?;
 
     if run.has_duties()
         && let Err(reason) = run.assign_duties().await
@@ -80,7 +79,8 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         run.world.event(reason);
     }
     let first_root = run.root().await?;
-    let ((), has_rotated) = tokio::join!(run.trouble(), run.rotate_roots());
+    let ((), has_rotated, later_backup) =
+        tokio::join!(run.trouble(), run.rotate_roots(), run.back_up_any_time());
     run.heal("the faults").await?;
     if has_rotated && run.root().await? == first_root {
         return Err("the cluster has forgotten a rotation of its root".to_owned());
@@ -97,8 +97,13 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
     run.survive_hang().await?;
     match run.plan.disaster {
         Some(disaster) => {
-            run.suffer(disaster, backup).await?;
+            run.suffer(disaster, later_backup.unwrap_or(first_backup))
+                .await?;
             run.heal(&format!("{disaster:?}")).await?;
+            // The backup may have had the duties.
+            if disaster == Disaster::Restore && run.has_duties() {
+                run.end_duties().await?;
+            }
             run.world.ledger().data.lock().resume();
         }
         None => run.join(&run.add_host(LEVEL), first).await?,

@@ -23,7 +23,8 @@ fn remove_largest_pack(folder: &str) -> anyhow::Result<()> {
 #[test]
 fn damage_and_ended_protection_are_problems_until_they_are_settled() -> anyhow::Result<()> {
     let lab = Lab::up("backup-damage", 1, 1)?;
-    let folder = lab.add_shelf("--without-state --option local.connections=1")?;
+    let folder =
+        lab.add_shelf("--without-state --all-services=false --option local.connections=1")?;
     start_shop(&lab, "-l shoal.backup=shelf")?;
     inside(&lab, "shop_db", "echo first >rows")?;
     shoal(&lab, "backup run shop_db")?;
