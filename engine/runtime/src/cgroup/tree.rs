@@ -337,9 +337,14 @@ impl Cgroup {
         let text = std::fs::read_to_string(memory.join(file)).unwrap_or_default();
         let has_exhausted_limit = || match &self.layout {
             // These counters also grow when page cache fills the limit. In doubt, the limit gets the blame.
-            Layout::V1(_) => ["memory.failcnt", "memory.memsw.failcnt"]
-                .iter()
-                .any(|file| number(&memory.join(file)).is_some_and(|count| count > 0)),
+            Layout::V1(_) => {
+                let read = |name: &str| number(&memory.join(format!("memory.{name}")));
+                // Newer kernels count no failures for the limit with swap.
+                let swap = read("memsw.max_usage_in_bytes").zip(read("memsw.limit_in_bytes"));
+                read("failcnt").is_some_and(|count| count > 0)
+                    || read("memsw.failcnt").is_some_and(|count| count > 0)
+                    || swap.is_some_and(|(peak, limit)| peak >= limit)
+            }
             Layout::V2(_) => counter(&text, "oom") > 0,
         };
 
