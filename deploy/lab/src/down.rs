@@ -227,8 +227,8 @@ fn remove_files(scope: &Scope, keep_data: bool) -> anyhow::Result<()> {
         remove(&scope.dir)?;
     }
     // The folders that all labs share are removed with the last lab.
+    let _lock = crate::up::lock()?;
     if Lab::all().is_empty() {
-        let _ = std::fs::remove_file(format!("{RUN}/lock"));
         let _ = std::fs::remove_dir(RUN);
         let _ = std::fs::remove_dir(DATA);
     }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::Args;
 use rustix::fs::{FlockOperation, flock};
 
-use super::layout::{self, Engine, Lab, RUN};
+use super::layout::{self, Engine, Lab};
 use super::{NameArgs, cluster, daemon, network};
 use shoal_render::exit::fail;
 use shoal_render::output;
@@ -151,10 +151,9 @@ impl UpArgs {
 
 /// Locks the list of labs until the returned file is dropped, so that two labs that start at the
 /// same time do not choose the same subnet.
-fn lock() -> anyhow::Result<std::fs::File> {
-    std::fs::create_dir_all(RUN).with_context(|| format!("cannot create {RUN}"))?;
-    let path = format!("{RUN}/lock");
-    let file = std::fs::File::create(&path).with_context(|| format!("cannot open {path}"))?;
-    flock(&file, FlockOperation::LockExclusive).with_context(|| format!("cannot lock {path}"))?;
+pub(crate) fn lock() -> anyhow::Result<std::fs::File> {
+    // The folder of the labs cannot hold the lock, because it goes with the last lab.
+    let file = std::fs::File::open("/run").context("cannot open /run")?;
+    flock(&file, FlockOperation::LockExclusive).context("cannot lock /run")?;
     Ok(file)
 }
