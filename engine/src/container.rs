@@ -445,20 +445,36 @@ impl Containers {
         found.truncate(options.limit.unwrap_or(usize::MAX));
         let mut names = BTreeMap::new();
         let mut summaries = Vec::with_capacity(found.len());
-        for (_, container) in found {
+        for (_, container) in &found {
             let record = container.record().clone();
             let image = inspect::image_name(&self.inner, &record, &mut names);
-            let mut summary = list::summarize(&record, image, health::word(&container), now);
-            if options.size {
-                let written = inspect::writable_size(&self.inner, &container).await;
-                let below = inspect::image_size(&self.inner, &container);
+            summaries.push(list::summarize(
+                &record,
+                image,
+                health::word(container),
+                now,
+            ));
+        }
+        if !options.size {
+            return Ok(summaries);
+        }
+
+        let inner = Arc::clone(&self.inner);
+        let measure = move || {
+            let mut images = BTreeMap::new();
+            for (summary, (_, container)) in summaries.iter_mut().zip(&found) {
+                let written = inner
+                    .snapshots
+                    .usage(&container.id)
+                    .map_or(0, |usage| usage.bytes);
+                let below = images.entry(summary.image_id.clone());
+                let below = *below.or_insert_with(|| inspect::image_size(&inner, container));
                 summary.size_rw = i64::try_from(written).unwrap_or(i64::MAX);
                 summary.size_root_fs = i64::try_from(written + below).unwrap_or(i64::MAX);
             }
-            summaries.push(summary);
-        }
-
-        Ok(summaries)
+            Ok(summaries)
+        };
+        shoal_kit::blocking::try_run(measure).await
     }
 
     /// Reads the container's log.
@@ -545,7 +561,8 @@ impl Containers {
     /// Returns whether the container listens on a TCP port that others can reach.
     pub async fn listens(&self, id: &str) -> Result<bool, Failure> {
         let container = self.inner.containers.find(id)?;
-        let listens = sockets::listens(&self.inner, &container).await;
+        let listens =
+            sockets::listens(&self.inner, &container, sockets::Loopback::CountsOnHost).await;
         listens.map_err(|error| Failure::internal(&error))
     }
 

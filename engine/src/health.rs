@@ -6,6 +6,8 @@
 //! - The results are kept in memory only. The status is also in the container's record, so that a
 //!   container stays healthy while the daemon restarts: proxies such as Traefik send no requests to a
 //!   container that is `starting`.
+//! - A starting task gets further checks once it listens, of which only a success counts. They must not come
+//!   earlier: the temporary servers of PostgreSQL and MySQL pass the usual checks while they initialise.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +17,12 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::container::instance::Container;
 use crate::container::lifecycle::Phase;
+use crate::container::network::sockets::{self, Loopback};
 use crate::engine::Inner;
 use crate::exec;
 use shoal_model::{ContainerConfig, Health, HealthLogEntry};
@@ -32,6 +36,10 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_secs(5);
 const RETRIES: i64 = 3;
+/// Shortest and longest pause between two looks at the ports of a starting task.
+const LOOK_PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
+/// Pause after the first further check. It doubles with each one.
+const FURTHER_PAUSE: Duration = Duration::from_millis(100);
 
 /// Health status of a container.
 /// The names are those of Docker's API.
@@ -304,37 +312,95 @@ async fn check_periodically(
     check: &Check,
     started_at: Timestamp,
 ) {
+    let is_task = container.record().internal.task.is_some();
+    let mut further = FurtherChecks::new(Instant::now());
     loop {
         let pause = check.pause(status(container), inner.now().since(started_at));
-        tokio::time::sleep(pause).await;
-        if container.phase() != Phase::Running {
-            continue;
+        let regular = Instant::now() + pause;
+        while is_task && status(container) == HealthStatus::Starting && further.due < regular {
+            sleep_until(further.due).await;
+            if !further.listens {
+                let listens = sockets::listens(inner, container, Loopback::Ignored).await;
+                further.note_look(Instant::now(), listens.is_ok_and(|listens| listens));
+                continue;
+            }
+
+            // A check that hangs must not delay the regular one.
+            let timeout = check.timeout.min(regular.duration_since(Instant::now()));
+            let result = probe(inner, container, &check.command, timeout).await;
+            further.note_check(Instant::now(), check.interval);
+            if let Some(success) = result.filter(|result| result.exit_code == 0) {
+                record(inner, container, check, success, started_at);
+            }
         }
 
-        // A frozen container cannot answer, which tells nothing about its health.
-        let freezes = container.freezes.load(Ordering::Relaxed);
-        if freezes % 2 == 1 {
-            continue;
-        }
-        let result = probe(inner, container, check).await;
-        if container.freezes.load(Ordering::Relaxed) != freezes {
-            continue;
-        }
-        let (changed, status) = {
-            let mut state = state(container);
-            if state.task.is_none() {
-                return;
-            }
-            let changed = state.judge(check, result, started_at);
-            (changed, state.status)
-        };
-        if changed {
-            store_status(inner, container);
-            container.notify_health();
-            let word = status.into_str();
-            crate::container::tell(inner, container, &format!("health_status: {word}"), &[]);
+        sleep_until(regular).await;
+        if let Some(result) = probe(inner, container, &check.command, check.timeout).await {
+            record(inner, container, check, result, started_at);
         }
     }
+}
+
+/// The schedule of a starting task's further checks, and of the looks at its ports that precede them.
+struct FurtherChecks {
+    began: Instant,
+    listens: bool,
+    pause: Duration,
+    due: Instant,
+}
+
+impl FurtherChecks {
+    fn new(now: Instant) -> Self {
+        Self {
+            began: now,
+            listens: false,
+            pause: FURTHER_PAUSE,
+            due: now + LOOK_PAUSES[0],
+        }
+    }
+
+    /// The kernel does not announce a new listener. The looks get rarer as the task ages.
+    fn note_look(&mut self, now: Instant, listens: bool) {
+        let [shortest, longest] = LOOK_PAUSES;
+        self.listens = listens;
+        self.due = match listens {
+            true => now,
+            false => now + ((now - self.began) / 4).clamp(shortest, longest),
+        };
+    }
+
+    fn note_check(&mut self, now: Instant, interval: Duration) {
+        self.due = now + self.pause;
+        self.pause = interval.min(self.pause * 2);
+    }
+}
+
+/// Counts the result of a check, and publishes a new status.
+fn record(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    check: &Check,
+    result: CheckResult,
+    started_at: Timestamp,
+) {
+    let metrics = &inner.metrics;
+    let failures = u64::from(result.exit_code != 0);
+    metrics.health_checks.fetch_add(1, Ordering::Relaxed);
+    metrics
+        .health_checks_failed
+        .fetch_add(failures, Ordering::Relaxed);
+
+    let status = {
+        let mut state = state(container);
+        if state.task.is_none() || !state.judge(check, result, started_at) {
+            return;
+        }
+        state.status
+    };
+    store_status(inner, container);
+    container.notify_health();
+    let word = status.into_str();
+    crate::container::tell(inner, container, &format!("health_status: {word}"), &[]);
 }
 
 /// Stores the health status in the container's record. Works in the background, so that neither the
@@ -360,33 +426,37 @@ fn store_status(inner: &Inner, container: &Arc<Container>) {
     });
 }
 
-async fn probe(inner: &Arc<Inner>, container: &Arc<Container>, check: &Check) -> CheckResult {
+/// Returns `None` if the container is paused or frozen. It cannot answer then, which tells nothing about its health.
+async fn probe(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    command: &[String],
+    timeout: Duration,
+) -> Option<CheckResult> {
+    let freezes = container.freezes.load(Ordering::Relaxed);
+    if container.phase() != Phase::Running || freezes % 2 == 1 {
+        return None;
+    }
+
     let start = inner.now();
     // One more byte shows whether the output has to be cut.
     let (exit_code, output) =
-        match exec::probe(inner, container, &check.command, check.timeout, OUTPUT + 1).await {
+        match exec::probe(inner, container, command, timeout, OUTPUT + 1).await {
             Ok(exec::Probe::Ended { exit_code, output }) => (i64::from(exit_code), output),
             Ok(exec::Probe::TimedOut { output }) => {
-                let limit = go_duration(check.timeout);
+                let limit = go_duration(timeout);
                 let colon = if output.is_empty() { "" } else { ": " };
                 let text = format!("Health check exceeded timeout ({limit}){colon}{output}");
                 (-1, text)
             }
             Err(failure) => (-1, failure.message),
         };
-    inner.metrics.health_checks.fetch_add(1, Ordering::Relaxed);
-    if exit_code != 0 {
-        inner
-            .metrics
-            .health_checks_failed
-            .fetch_add(1, Ordering::Relaxed);
-    }
-    CheckResult {
+    (container.freezes.load(Ordering::Relaxed) == freezes).then(|| CheckResult {
         start,
         end: inner.now(),
         exit_code,
         output,
-    }
+    })
 }
 
 /// Formats a duration of whole seconds or milliseconds as Go does.
@@ -507,6 +577,26 @@ mod tests {
         assert!(state.judge(&check, result(101, 0), started));
         state.judge(&check, result(102, 1), started);
         assert_eq!(state.failing_streak, 1);
+    }
+
+    #[test]
+    fn further_checks_begin_with_the_port_and_slow_down_to_the_interval() {
+        let start = Instant::now();
+        let mut further = FurtherChecks::new(start);
+        let late = start + Duration::from_secs(60);
+        further.note_look(late, false);
+        assert_eq!(
+            (further.listens, further.due),
+            (false, late + LOOK_PAUSES[1])
+        );
+        further.note_look(late, true);
+        assert_eq!((further.listens, further.due), (true, late));
+
+        let pauses = [100, 200, 400, 500, 500].map(Duration::from_millis);
+        for pause in pauses {
+            further.note_check(late, Duration::from_millis(500));
+            assert_eq!(further.due, late + pause);
+        }
     }
 
     #[test]

@@ -18,11 +18,23 @@ use crate::container::instance::Container;
 use crate::container::{cgroup, network};
 use crate::engine::Inner;
 
-pub(crate) async fn listens(inner: &Arc<Inner>, container: &Container) -> io::Result<bool> {
+/// Whether a listener on a loopback address counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loopback {
+    Ignored,
+    /// A proxy on the host reaches such a listener of a container on the host's network.
+    CountsOnHost,
+}
+
+pub(crate) async fn listens(
+    inner: &Arc<Inner>,
+    container: &Container,
+    loopback: Loopback,
+) -> io::Result<bool> {
     let is_on_host = matches!(network::mode(&container.record()), Mode::Host);
     if is_on_host {
         let cgroup = cgroup::path(inner, container);
-        return spawn_blocking(move || listens_on_host(&cgroup)).await?;
+        return spawn_blocking(move || listens_on_host(&cgroup, loopback)).await?;
     }
 
     let listeners = in_sandbox(inner, container, || list(States::LISTENING)).await?;
@@ -66,10 +78,10 @@ async fn in_sandbox(
     Ok(sockets)
 }
 
-/// Returns whether a process of the cgroup has one of the host's listeners. Loopback counts here, because a proxy on
-/// the host reaches it. Blocks.
-fn listens_on_host(cgroup: &str) -> io::Result<bool> {
-    let listeners = list(States::LISTENING)?;
+/// Returns whether a process of the cgroup has one of the host's listeners. Blocks.
+fn listens_on_host(cgroup: &str, loopback: Loopback) -> io::Result<bool> {
+    let mut listeners = list(States::LISTENING)?;
+    listeners.retain(|one| loopback == Loopback::CountsOnHost || !one.local_addr.is_loopback());
     let inodes = BTreeSet::from_iter(listeners.iter().map(|socket| socket.inode));
     // The cgroup vanishes when the container exits.
     let processes = Cgroup::open(cgroup).map(|cgroup| cgroup.processes());
