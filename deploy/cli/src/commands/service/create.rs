@@ -151,7 +151,7 @@ impl CreateArgs {
             return Ok(());
         }
 
-        super::progress::wait(context, id, self.spec.quiet).await
+        super::progress::wait(context, id, &Default::default(), self.spec.quiet).await
     }
 
     /// Returns the body of the create request.

@@ -2,15 +2,16 @@
 //!
 //! As in docker, the service and its up-to-date tasks are polled, and each task has a progress bar
 //! if there are at most 20. Once all tasks are running, they are watched for the update's monitor
-//! period. Unlike docker, Shoal shows why a task is waiting, and the command fails if the update
+//! period, unless none of them is new. Unlike docker, Shoal shows why a task is waiting, and the command fails if the update
 //! was rolled back.
 
 pub(super) mod job;
 mod judge;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_api_types::{Service, Task};
+use shoal_api_types::{Service, ServiceSpec, Task};
 use shoal_cli_client::context::Context;
 use shoal_cli_client::{Filters, status_of};
 use shoal_render::exit::fail;
@@ -25,6 +26,8 @@ use crate::commands::volume::cluster::move_lines;
 use judge::Verdict;
 
 pub(crate) const POLL: Duration = Duration::from_millis(200);
+/// Most changes take effect within milliseconds, so the pauses begin short and double up to [`POLL`].
+const FIRST_POLL: Duration = Duration::from_millis(10);
 
 /// Time for which the daemon may be away or without a leader before the command gives up.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
@@ -49,9 +52,60 @@ pub(crate) async fn despite_outages<T, F: Future<Output = anyhow::Result<T>>>(
     }
 }
 
+/// The ids of the tasks that ran before a command. `None` if the command replaces tasks, which the managers may do
+/// only after the first look.
+#[derive(Default)]
+pub(crate) struct OldTasks(Option<BTreeSet<String>>);
+
+impl OldTasks {
+    /// Must be called before the service gets the spec.
+    pub(crate) async fn of(
+        context: &Context,
+        service: &Service,
+        spec: &ServiceSpec,
+    ) -> anyhow::Result<Self> {
+        let old = &service.spec;
+        if spec.task_template != old.task_template
+            || spec.endpoint_spec != old.endpoint_spec
+            || service.update_state().ends_with("paused")
+        {
+            return Ok(Self(None));
+        }
+        let tasks = up_to_date_tasks(context, service).await?;
+        let running = tasks.into_iter().filter(is_running);
+        Ok(Self(Some(running.map(|task| task.id).collect())))
+    }
+
+    /// Returns whether nothing is left to watch in a converged service.
+    fn are_all(&self, service: &Service, tasks: &[Task]) -> bool {
+        let is_updating = ["updating", "rollback_started"].contains(&service.update_state());
+        let Some(old) = self.0.as_ref().filter(|_| !is_updating) else {
+            return false;
+        };
+
+        let running = Vec::from_iter(tasks.iter().filter(|task| is_running(task)));
+        // A label can replace tasks, too. A global service then has no up-to-date task for a moment.
+        let lacks_tasks = service.spec.mode.global.is_some() && running.len() < old.len();
+        // A script may copy the data next.
+        let container = &service.spec.task_template.container_spec;
+        let has_mounts = container.iter().any(|one| !one.mounts.is_empty());
+        let still_writes = has_mounts && running.iter().any(|one| one.desired_state != "running");
+        !lacks_tasks && !still_writes && running.iter().all(|task| old.contains(&task.id))
+    }
+}
+
+fn is_running(task: &Task) -> bool {
+    task.status.state == "running"
+}
+
 /// Waits until a created or updated service has converged.
-pub(crate) async fn wait(context: &Context, service: &str, quiet: bool) -> anyhow::Result<()> {
-    follow(context, service, quiet, false).await
+pub(crate) async fn wait(
+    context: &Context,
+    service: &str,
+    old: &OldTasks,
+    quiet: bool,
+) -> anyhow::Result<()> {
+    follow(context, service, old, quiet, false).await
 }
 
 /// Waits until a service has been rolled back.
@@ -60,12 +114,13 @@ pub(crate) async fn wait_for_rollback(
     service: &str,
     quiet: bool,
 ) -> anyhow::Result<()> {
-    follow(context, service, quiet, true).await
+    follow(context, service, &OldTasks::default(), quiet, true).await
 }
 
 async fn follow(
     context: &Context,
     id: &str,
+    old: &OldTasks,
     quiet: bool,
     rolling_back: bool,
 ) -> anyhow::Result<()> {
@@ -78,6 +133,7 @@ async fn follow(
     let watch = async {
         let mut converged_at: Option<Instant> = None;
         let mut shortage = Shortage::default();
+        let mut pause = FIRST_POLL;
         loop {
             let service = context.service(id).await?;
             let verdict = judge::status(&service, rolling_back);
@@ -111,7 +167,9 @@ async fn follow(
             } else if state.converged() {
                 // Return at once if an update is complete, because the update itself has already
                 // watched its tasks for the monitor period.
-                if verdict == Verdict::Done && converged_at.is_none() {
+                if converged_at.is_none() && verdict == Verdict::Done
+                    || old.are_all(&service, &tasks)
+                {
                     screen.verify(&format!("Service {id} converged"));
                     return Ok(service);
                 }
@@ -123,7 +181,11 @@ async fn follow(
             } else if converged_at.take().is_some() {
                 screen.verify("Detected task failure");
             }
-            tokio::time::sleep(POLL).await;
+            let stable_at = converged_at.map(|since| since + monitor);
+            let next = Instant::now() + pause;
+            let stable_at = stable_at.filter(|at| *at > Instant::now());
+            tokio::time::sleep_until(stable_at.map_or(next, |at| at.min(next))).await;
+            pause = POLL.min(pause * 2);
         }
     };
 
@@ -209,12 +271,16 @@ async fn observe(
     context: &Context,
     service: &Service,
 ) -> anyhow::Result<(judge::State, Vec<Task>)> {
+    let tasks = up_to_date_tasks(context, service).await?;
+    let nodes = context.nodes().await?;
+    let state = judge::State::new(service, &tasks, &nodes);
+    Ok((state, tasks))
+}
+
+async fn up_to_date_tasks(context: &Context, service: &Service) -> anyhow::Result<Vec<Task>> {
     let filters = Filters::default()
         .with("service", &service.id)
         .with("_up-to-date", "true");
     let request = context.client.get("/tasks").filters(&filters);
-    let tasks: Vec<Task> = request.query("coming-tasks", 1).decode().await?;
-    let nodes = context.nodes().await?;
-    let state = judge::State::new(service, &tasks, &nodes);
-    Ok((state, tasks))
+    request.query("coming-tasks", 1).decode().await
 }

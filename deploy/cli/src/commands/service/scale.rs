@@ -6,6 +6,7 @@ use shoal_api_types::ServiceSpec;
 use shoal_cli_client::context::Context;
 use shoal_render::output;
 
+use super::progress::OldTasks;
 use super::update::send;
 
 /// Scale one or multiple replicated services
@@ -36,18 +37,19 @@ impl ScaleArgs {
         let mut failures = shoal_render::exit::Failures::default();
         let mut scaled = Vec::new();
         for (name, replicas) in &self.services {
-            if let Some(id) = failures.keep(scale(context, name, *replicas).await) {
+            if let Some(awaited) = failures.keep(scale(context, name, *replicas, self.detach).await)
+            {
                 output::line(format!("{name} scaled to {replicas}"))?;
-                scaled.extend(id.map(|id| (name, id)));
+                scaled.extend(awaited.map(|awaited| (name, awaited)));
             }
         }
 
         if !self.detach {
-            for (name, id) in scaled {
+            for (name, (id, old)) in scaled {
                 if self.services.len() > 1 {
                     output::line(format!("{name}:"))?;
                 }
-                failures.keep(super::progress::wait(context, &id, false).await);
+                failures.keep(super::progress::wait(context, &id, &old, false).await);
             }
         }
 
@@ -55,11 +57,20 @@ impl ScaleArgs {
     }
 }
 
-/// Returns the id of the service; `None` if there is nothing to wait for.
-async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<Option<String>> {
+/// Returns the id and the former tasks of the service; `None` if there is nothing to wait for.
+async fn scale(
+    context: &Context,
+    name: &str,
+    replicas: u64,
+    detach: bool,
+) -> anyhow::Result<Option<(String, OldTasks)>> {
     let service = context.service(name).await?;
     let body = scaled(&service.spec, name, replicas)?;
     let is_paused = service.update_state().ends_with("paused");
+    let old = match detach {
+        true => OldTasks::default(),
+        false => OldTasks::of(context, &service, &body).await?,
+    };
     // An unchanged spec would take up a failed update.
     if body.mode != service.spec.mode || !is_paused {
         send(context, &service, body, Default::default()).await?;
@@ -69,7 +80,7 @@ async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<O
         output::note(format!("WARNING: {name}: {}", status.message));
         return Ok(None);
     }
-    Ok(Some(service.id.clone()))
+    Ok(Some((service.id.clone(), old)))
 }
 
 pub(super) fn scaled(spec: &ServiceSpec, name: &str, replicas: u64) -> anyhow::Result<ServiceSpec> {

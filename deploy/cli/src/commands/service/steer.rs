@@ -83,7 +83,7 @@ impl Release {
         } else if service.update_state() == "rollback_paused" {
             super::progress::wait_for_rollback(context, &service.id, self.quiet).await
         } else {
-            super::progress::wait(context, &service.id, self.quiet).await
+            super::progress::wait(context, &service.id, &Default::default(), self.quiet).await
         }
     }
 }

@@ -17,6 +17,7 @@ use shoal_render::output;
 
 use super::create::{Resolved, with_tag};
 use super::flags::SpecFlags;
+use super::progress::OldTasks;
 use super::spec::{self, edit, parse_all};
 use super::{references, routes};
 use crate::commands::backup::accept::confirm_end;
@@ -191,6 +192,10 @@ impl UpdateArgs {
         }
 
         let login = super::registry_auth(context, &self.spec, &body).await;
+        let old = match self.spec.detach {
+            true => OldTasks::default(),
+            false => OldTasks::of(context, &service, &body).await?,
+        };
         send(
             context,
             &service,
@@ -213,7 +218,7 @@ impl UpdateArgs {
             return super::progress::wait_for_rollback(context, &service.id, self.spec.quiet).await;
         }
 
-        super::progress::wait(context, &service.id, self.spec.quiet).await
+        super::progress::wait(context, &service.id, &old, self.spec.quiet).await
     }
 
     /// Returns the guards that the flags name. The cluster may have them although the spec does not.
