@@ -29,6 +29,7 @@ use crate::dispatcher::orphans;
 use crate::duty;
 use crate::inner::{Inner, ManagerHandle};
 use crate::raft::node::ProposeError;
+use crate::raft::state::may_concern_tasks;
 use crate::raft::types::{BatchBody, Outcome};
 use crate::work_thread::WorkThread;
 
@@ -171,7 +172,7 @@ impl Inner {
             tracing::info!(term, "this manager is the leader now");
         }
 
-        let mut states = self.raft.cell().subscribe();
+        let mut states = self.raft.cell().subscribe_to(may_concern_tasks);
         let mut planner = Planner::new();
         let mut ids = shoal_proto::id::TaskSeries::new(self.entropy());
         let mut thread = WorkThread::default();

@@ -100,7 +100,8 @@ impl Inner {
             self.entropy(),
         );
         let mut views = self.raft.views();
-        let mut states = self.raft.cell().subscribe();
+        let is_of_node = |event: &Event| matches!(event.object(), Some(Object::Node(_)));
+        let mut states = self.raft.cell().subscribe_to(is_of_node);
         let mut advertised = self.advertised.subscribe();
         while self.raft.leading() == Some(term) {
             advertised.borrow_and_update();
@@ -145,7 +146,7 @@ impl Inner {
                 () = tokio::time::sleep_until(self.raft.pace.next(pause)) => {}
                 _ = views.changed(), if steps.is_empty() => {}
                 _ = advertised.changed(), if steps.is_empty() => {}
-                _ = node_changed(&mut states, &self), if steps.is_empty() => {}
+                _ = states.changed(), if steps.is_empty() => {}
             }
         }
     }
@@ -521,23 +522,6 @@ impl Inner {
             self.wait_for_leader_change(Duration::from_millis(50)).await;
         }
     }
-}
-
-/// Waits until a node changes in the store. Changes of other objects do not affect the raft group.
-async fn node_changed(states: &mut tokio::sync::watch::Receiver<u64>, inner: &Inner) {
-    let mut seen = inner.store().version();
-    while states.changed().await.is_ok() {
-        states.borrow_and_update();
-        let store = &inner.raft.cell().load().store;
-        let events = store.changes_since(seen);
-        seen = store.version();
-        let concerns = |event: &&Event| matches!(event.object(), Some(Object::Node(_)));
-        if events.is_none_or(|events| events.iter().any(concerns)) {
-            return;
-        }
-    }
-
-    std::future::pending().await
 }
 
 /// A member of the raft group, as shown to users.

@@ -57,7 +57,7 @@ impl<C> Router<C> {
         let segments: Vec<&str> = path.strip_prefix('/')?.split('/').collect();
         self.0
             .iter()
-            .filter(|route| route.method == *method)
+            .filter(|route| route.method == *method && starts_like(path, route.pattern))
             .find_map(|route| {
                 let pattern: Vec<&str> = route.pattern[1..].split('/').collect();
                 let mut params = Vec::new();
@@ -84,6 +84,14 @@ fn decode_params(path: &str, params: Vec<String>) -> Vec<String> {
         true => params.iter().map(|one| query::decode(one, false)).collect(),
         false => params,
     }
+}
+
+/// Returns whether a path agrees with a pattern up to its first parameter. This quickly rules out most routes.
+fn starts_like(path: &str, pattern: &str) -> bool {
+    let mut pairs = pattern.bytes().zip(path.bytes());
+    pairs
+        .find(|(one, other)| one != other || *one == b'{')
+        .is_none_or(|(one, _)| one == b'{')
 }
 
 fn matches(pattern: &[&str], segments: &[&str], params: &mut Vec<String>) -> bool {

@@ -25,6 +25,7 @@ use crate::dispatcher::allowance::Allowance;
 use crate::dispatcher::{OUTBOUND, Outbound, flood, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
+use crate::raft::state::may_concern_tasks;
 use crate::raft::types::RaftMember;
 use crate::work_thread::WorkThread;
 
@@ -165,7 +166,7 @@ pub(crate) fn queue() -> (mpsc::Sender<Command>, mpsc::Receiver<Command>) {
 
 /// Runs until the manager stops.
 pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>) {
-    let mut states = inner.raft.cell().subscribe();
+    let mut states = inner.raft.cell().subscribe_to(may_concern_tasks);
     let mut views = inner.raft.views();
     let stop = inner.stop.clone();
     let store = inner.store();

@@ -99,13 +99,21 @@ impl Manager {
     pub async fn restore(
         options: &ManagerOptions,
         backup: Backup,
-        present: Option<Store>,
+        mut present: Option<Store>,
     ) -> Result<(), Failure> {
         let now = options.clock.now();
         if now.after(CLOCK_ERROR) < backup.info.created_at {
             return Err(Failure::conflict(
                 "the backup was made more than a day after the present time of this machine: set its clock first",
             ));
+        }
+
+        // A manager that has restarted without a quorum has not applied the end of its log, which may revoke access.
+        if let Some(applied) = &mut present
+            && let Ok(logged) = inspect(options).await
+            && logged.version() > applied.version()
+        {
+            *applied = logged;
         }
 
         let state = State {

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use imbl::{OrdMap, Vector};
-use shoal_manager_core::store::Store;
+use parking_lot::Mutex;
+use shoal_manager_core::store::change::Object;
+use shoal_manager_core::store::{Event, Store};
 use tokio::sync::watch;
 
 use super::agreement::digests::Digests;
@@ -100,13 +102,25 @@ impl State {
     }
 }
 
+/// Returns whether a change matters to a watcher.
+type Interest = fn(&Event) -> bool;
+
+fn is_of_cluster(event: &Event) -> bool {
+    matches!(event.object(), Some(Object::Cluster(_)))
+}
+
+/// Returns whether a change can lead to a plan or an assignment. No service uses a secret or config that is new.
+pub(crate) fn may_concern_tasks(event: &Event) -> bool {
+    event.before.is_some() || !matches!(event.after, Some(Object::Secret(_) | Object::Config(_)))
+}
+
 /// Holds the latest state for all readers. The state never moves backwards: after a restart of the
 /// raft core, the new state is published only when it is at least as new as the old one.
 #[derive(Debug)]
 pub struct StateCell {
     current: ArcSwap<State>,
     index: watch::Sender<u64>,
-    cluster: watch::Sender<()>,
+    watchers: Mutex<Vec<(Interest, watch::Sender<()>)>>,
     /// Size of the applied entries that are not part of a snapshot yet, in bytes.
     unsaved_bytes: AtomicU64,
     pub(crate) digests: Digests,
@@ -117,7 +131,7 @@ impl Default for StateCell {
         Self {
             current: ArcSwap::from_pointee(State::default()),
             index: watch::Sender::new(0),
-            cluster: watch::Sender::default(),
+            watchers: Mutex::default(),
             unsaved_bytes: AtomicU64::new(0),
             digests: Digests::default(),
         }
@@ -139,9 +153,17 @@ impl StateCell {
         self.index.subscribe()
     }
 
-    /// Returns a receiver that is notified only of changes of the cluster object.
+    /// Returns a receiver that is notified of matching changes, and of all that the store's log does not reach.
+    pub(crate) fn subscribe_to(&self, interest: Interest) -> watch::Receiver<()> {
+        let (sender, receiver) = watch::channel(());
+        let mut watchers = self.watchers.lock();
+        watchers.retain(|(_, sender)| !sender.is_closed());
+        watchers.push((interest, sender));
+        receiver
+    }
+
     pub(crate) fn subscribe_to_cluster(&self) -> watch::Receiver<()> {
-        self.cluster.subscribe()
+        self.subscribe_to(is_of_cluster)
     }
 
     /// Size of the applied entries that are not part of a snapshot yet, in bytes.
@@ -169,8 +191,12 @@ impl StateCell {
 
         self.digests.note(state);
         let before = self.current.swap(Arc::new(state.clone()));
-        if before.store.cluster().map(Arc::as_ptr) != state.store.cluster().map(Arc::as_ptr) {
-            self.cluster.send_replace(());
+        let events = state.store.changes_since(before.store.version());
+        for (interest, sender) in self.watchers.lock().iter() {
+            let matches = |events: &Vec<&Event>| events.iter().copied().any(interest);
+            if events.as_ref().is_none_or(matches) {
+                sender.send_replace(());
+            }
         }
         self.index.send_replace(state.index());
     }
@@ -218,6 +244,18 @@ mod tests {
             })],
             ..BatchBody::default()
         }
+    }
+
+    #[test]
+    fn watchers_hear_only_of_their_changes() {
+        let cell = StateCell::default();
+        let interests: [Interest; 3] = [|_| true, is_of_cluster, may_concern_tasks];
+        let watchers = interests.map(|interest| cell.subscribe_to(interest));
+        let mut state = State::default();
+        state.apply(1, 1, &body("a", 0, None));
+        cell.publish(&state);
+        let woken = watchers.map(|watcher| watcher.has_changed().unwrap());
+        assert_eq!(woken, [true, false, false]);
     }
 
     #[test]
