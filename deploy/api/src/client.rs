@@ -70,6 +70,8 @@ pub(crate) enum Adaptation {
     DockerWait,
     /// A container starts only after Compose has subscribed to its events.
     ComposeStart,
+    /// A chunk of a log may have several lines. Some programs take each chunk for one line.
+    JoinedLines,
 }
 
 impl Adaptation {
@@ -80,6 +82,7 @@ impl Adaptation {
             Self::ComingTasks => query.flag_or("coming-tasks", is_cli),
             Self::DockerProgress | Self::DockerWait => program == Program::Docker,
             Self::ComposeStart => program == Program::Compose,
+            Self::JoinedLines => is_cli,
         }
     }
 }

@@ -164,7 +164,7 @@ async fn carry_input(
     reader: &mut (impl AsyncRead + Unpin),
     mut input: Option<AttachInput>,
 ) -> InputEnd {
-    let mut buffer = BytesMut::with_capacity(32 << 10);
+    let mut buffer = BytesMut::with_capacity(64 << 10);
     loop {
         match reader.read_buf(&mut buffer).await {
             Ok(0) => {
@@ -191,7 +191,7 @@ async fn carry_input(
                         input = None;
                     }
                 }
-                buffer.reserve(32 << 10);
+                buffer.reserve(64 << 10);
             }
             Err(_) => return InputEnd::Left,
         }

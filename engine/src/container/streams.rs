@@ -69,7 +69,8 @@ pub(crate) async fn attach(
             };
             let (output, input, over) = connect(container, wanted).await?;
             let scanner = tty.then_some(scanner);
-            Some(streams(inner, output, input, wants_input, scanner, over))
+            let (output, input) = streams(inner, output, input, wants_input, scanner, over);
+            Some((spool(output, inner.options.data_root.clone()), input))
         }
         false => None,
     };
@@ -159,7 +160,7 @@ pub(crate) fn drop_waiting(container: &Container) {
     container.waiting_clients.lock().clear();
 }
 
-/// Returns the streams of a connection to a running shim. See [`streams`] for `noted`.
+/// Returns the streams of an exec, which waits for its reader as in a pipe. See [`streams`] for `noted`.
 pub(crate) fn over(
     inner: &Inner,
     attachment: Attachment,
@@ -232,10 +233,7 @@ fn streams(
         }
     });
 
-    (
-        spool(output.boxed(), inner.options.data_root.clone()),
-        input,
-    )
+    (output.boxed(), input)
 }
 
 /// The output side of a connection, while the client reads it. Afterwards it goes to [`pump`].

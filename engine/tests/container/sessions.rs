@@ -804,8 +804,8 @@ fn compare(
     }
 }
 
-/// A client that reads nothing until the process has exited must not block the process and must
-/// still receive all output.
+/// A client that reads nothing until the process has exited must not block a container, and must
+/// still receive all output. An exec waits for its reader.
 pub(crate) async fn slow_readers_lose_nothing(host: Host) -> Host {
     const LINES: usize = 400_000;
     let count = format!("i=0; seq {LINES}; exit 6");
@@ -847,13 +847,11 @@ pub(crate) async fn slow_readers_lose_nothing(host: Host) -> Host {
         .await
         .unwrap()
         .unwrap();
-    host.until("the exec ended", async || {
-        containers.exec_inspect(&exec_id).await.unwrap().exit_code == Some(6)
-    })
-    .await;
-
     tokio::time::sleep(Duration::from_millis(2500)).await;
+    let exit_code = async || containers.exec_inspect(&exec_id).await.unwrap().exit_code;
+    assert_eq!(exit_code().await, None);
     check(read_all(streams.output).await);
+    assert_eq!(exit_code().await, Some(6));
     host
 }
 

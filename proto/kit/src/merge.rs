@@ -8,6 +8,8 @@
 //! - A source that has caught up may stay silent for ever. The others wait for its next item at most for
 //!   [`LIVE`] after its last one. So items that arrive at nearly the same time are put in order, and a
 //!   silent source delays nothing.
+//! - Nobody waits for a source that reports the end of its old items. A source that cannot tell reports that first,
+//!   and is awaited from the time at which it was added. So the waits for many sources do not add up.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -61,6 +63,8 @@ struct Source<T> {
     number: u64,
     /// Time from which an item proves that the source has caught up.
     asked_at: i64,
+    /// End of the wait after the source has caught up.
+    settled_at: Instant,
     /// End of the wait for the next piece.
     deadline: Instant,
     pieces: BoxStream<'static, Piece<T>>,
@@ -130,6 +134,7 @@ impl<T> Merge<T> {
         self.await_next(Source {
             number,
             asked_at,
+            settled_at: Instant::now() + LIVE,
             deadline: Instant::now(),
             pieces,
         });
@@ -177,24 +182,29 @@ impl<T> Merge<T> {
         }
     }
 
-    fn await_next(&mut self, mut source: Source<T>) {
+    fn await_next(&mut self, source: Source<T>) {
         let time_limit = match self.behind.contains(&source.number) {
             true => BEHIND,
             false => LIVE,
         };
-        source.deadline = Instant::now() + time_limit;
+        self.await_until(Instant::now() + time_limit, source);
+    }
+
+    fn await_until(&mut self, deadline: Instant, mut source: Source<T>) {
+        source.deadline = deadline;
         self.awaited.insert((source.deadline, source.number));
         self.sources.push(source.into_future());
     }
 
     /// Takes the next piece of a source, or its end. Returns the item if it must be passed on at once.
-    fn accept(&mut self, piece: Option<Piece<T>>, source: Source<T>) -> Option<T> {
+    fn accept(&mut self, piece: Option<Piece<T>>, mut source: Source<T>) -> Option<T> {
         self.awaited.remove(&(source.deadline, source.number));
         match piece {
             Some(Piece::At(time, item)) => {
                 if time >= source.asked_at {
                     self.behind.remove(&source.number);
                 }
+                source.settled_at = Instant::now();
                 self.heads.push(Reverse(Head { time, item, source }));
                 None
             }
@@ -204,7 +214,7 @@ impl<T> Merge<T> {
             }
             Some(Piece::CaughtUp) => {
                 self.behind.remove(&source.number);
-                self.await_next(source);
+                self.await_until(source.settled_at, source);
                 None
             }
             None => {
@@ -332,6 +342,19 @@ mod tests {
             busy
         });
         assert_eq!(items(&mut merge, 2).await, [2000, 2001]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_waits_for_quiet_sources_do_not_add_up() {
+        let mut merge = Merge::default();
+        let senders = Vec::from_iter((0..50).map(|_| source(&mut merge)));
+        for (time, sender) in (0..).zip(&senders) {
+            send(sender, &[time]);
+            sender.send(Piece::CaughtUp).expect("open");
+        }
+        let start = Instant::now();
+        assert_eq!(items(&mut merge, 50).await, Vec::from_iter(0..50));
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use shoal_engine::container::{AttachOptions, LogOptions, WaitCondition};
 use shoal_proto::error::Failure;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::hijack::{self, channel, content_type};
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{self, Answer, json};
+use crate::response::{self, Answer, Response, json};
 use crate::stdcopy::{self, Channel};
 use crate::websocket;
 
@@ -96,19 +96,25 @@ pub(super) async fn logs(context: Arc<Context>, request: Request) -> Answer {
     let lines = context.outputs.track(request.id(), lines);
     // As in dockerd, each part of a long line begins with the time. Collectors rely on this.
     let body = lines.map(move |line| match line {
-        Ok(line) => Ok(stdcopy::frame_if(
-            !tty,
-            channel(line.output),
-            line.render(timestamps, details),
-        )),
+        Ok(line) => stdcopy::frame_if(!tty, channel(line.output), line.render(timestamps, details)),
         // The response's status was already sent, so only the stream can report the failure.
-        Err(failure) => Ok(stdcopy::frame_if(
-            !tty,
-            Channel::SystemError,
-            hijack::error_line(&failure),
-        )),
+        Err(failure) => stdcopy::frame_if(!tty, Channel::SystemError, hijack::error_line(&failure)),
     });
-    Ok(response::stream(content_type(request.version, tty), body))
+    Ok(log_response(&request, tty, body))
+}
+
+pub(crate) fn log_response(
+    request: &Request,
+    tty: bool,
+    lines: impl Stream<Item = Bytes> + Send + 'static,
+) -> Response {
+    let lines_per_chunk = match request.wants(Adaptation::JoinedLines) {
+        true => 256,
+        false => 1,
+    };
+    let chunks = lines.ready_chunks(lines_per_chunk);
+    let body = chunks.map(|lines| Ok(lines.concat().into()));
+    response::stream(content_type(request.version, tty), body)
 }
 
 fn attach_options(query: &Query) -> AttachOptions {

@@ -22,10 +22,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use shoal_engine::container::{LogFrame, LogOptions, OutputKind};
 use shoal_manager_core::store::Store;
-use shoal_proto::error::Failure;
 use shoal_proto::id::{ServiceId, TaskId};
 use shoal_proto::object::{Task, TaskState};
 use shoal_proto::time::Timestamp;
@@ -39,11 +37,10 @@ use super::find;
 use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::hijack::content_type;
 use crate::log_origins::Origins;
 use crate::request::Request;
-use crate::response::{self, Answer};
-use crate::routes::streams::log_options;
+use crate::response::Answer;
+use crate::routes::streams::{log_options, log_response};
 use crate::{hijack, stdcopy};
 
 /// Maximum number of lines that are queued for a client that reads slowly.
@@ -147,8 +144,7 @@ fn answer(
     let origins = Origins::new(context.named_tasks.clone());
     let reader = Reader::new(manager, clock, source, origins, wanted, render, lines);
     tokio::spawn(reader.run());
-    let body = ReceiverStream::new(body).map(Ok::<_, Failure>);
-    Ok(response::stream(content_type(request.version, tty), body))
+    Ok(log_response(request, tty, ReceiverStream::new(body)))
 }
 
 fn subscription(options: &LogOptions) -> LogSubscription {

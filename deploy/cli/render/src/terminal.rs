@@ -54,14 +54,14 @@ pub fn size() -> Option<(u16, u16)> {
 }
 
 /// Reads standard input on a separate thread, because a read from a terminal cannot be cancelled.
-/// The thread ends at the end of the input or with the process. At most 16 chunks of 32 KiB wait in
+/// The thread ends at the end of the input or with the process. At most 16 chunks of 128 KiB wait in
 /// the channel.
 pub fn stdin_chunks() -> mpsc::Receiver<bytes::Bytes> {
     let (sender, receiver) = mpsc::channel(16);
     std::thread::spawn(move || {
         use std::io::Read as _;
         let mut stdin = std::io::stdin().lock();
-        let mut buffer = vec![0; 32 * 1024];
+        let mut buffer = vec![0; 128 * 1024];
         loop {
             match stdin.read(&mut buffer) {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}

@@ -56,14 +56,12 @@ async fn copy_input(mut writer: impl AsyncWrite + Unpin, streams: Streams) {
     }
 
     let mut chunks = terminal::stdin_chunks();
-    let mut filter = DetachFilter::new(if streams.tty {
-        streams.detach_keys
-    } else {
-        Vec::new()
-    });
-
+    let mut filter = streams.tty.then(|| DetachFilter::new(streams.detach_keys));
     while let Some(chunk) = chunks.recv().await {
-        let (passed, detached) = filter.push(&chunk);
+        let (passed, detached) = match &mut filter {
+            Some(filter) => filter.push(&chunk),
+            None => (chunk.into(), false),
+        };
         // Writing fails after the remote process has exited. Do not return then, because the caller
         // would stop copying the output, whose last part may still arrive.
         if writer.write_all(&passed).await.is_err() || writer.flush().await.is_err() {
@@ -81,33 +79,55 @@ async fn copy_input(mut writer: impl AsyncWrite + Unpin, streams: Streams) {
 /// Copies output of the daemon to this process's standard output and standard error.
 pub(crate) async fn copy_output(mut source: Source, multiplexed: bool) -> anyhow::Result<()> {
     let mut demultiplexer = Demultiplexer::default();
+    let mut printer = Printer::default();
     while let Some(chunk) = source.chunk().await? {
-        if !multiplexed {
-            write(Channel::Stdout, &chunk)?;
-            continue;
+        if multiplexed {
+            demultiplexer.push(&chunk);
+        } else {
+            printer.push(Channel::Stdout, &chunk)?;
         }
-        demultiplexer.push(&chunk);
         while let Some((channel, data)) = demultiplexer.next_frame()? {
-            write(channel, &data)?;
+            printer.push(channel, &data)?;
         }
+        printer.flush()?;
     }
     Ok(())
 }
 
-fn write(channel: Channel, data: &[u8]) -> anyhow::Result<()> {
-    match channel {
-        Channel::Stdout => {
+/// Gathers frames for standard output or standard error, so that many lines share a system call.
+#[derive(Default)]
+pub(crate) struct Printer {
+    is_stderr: bool,
+    gathered: Vec<u8>,
+}
+
+impl Printer {
+    /// Fails for an error of the daemon.
+    pub(crate) fn push(&mut self, channel: Channel, data: &[u8]) -> anyhow::Result<()> {
+        if channel == Channel::SystemError {
+            self.flush()?;
+            let text = String::from_utf8_lossy(data);
+            anyhow::bail!("error from daemon in stream: {text}");
+        }
+        if self.is_stderr != (channel == Channel::Stderr) || self.gathered.len() >= 64 << 10 {
+            self.flush()?;
+            self.is_stderr = channel == Channel::Stderr;
+        }
+        self.gathered.extend_from_slice(data);
+        Ok(())
+    }
+
+    pub(crate) fn flush(&mut self) -> std::io::Result<()> {
+        if self.is_stderr {
+            std::io::stderr().write_all(&self.gathered)?;
+        } else {
             let mut stdout = std::io::stdout().lock();
-            stdout.write_all(data)?;
+            stdout.write_all(&self.gathered)?;
             stdout.flush()?;
         }
-        Channel::Stderr => std::io::stderr().lock().write_all(data)?,
-        Channel::SystemError => anyhow::bail!(
-            "error from daemon in stream: {}",
-            String::from_utf8_lossy(data)
-        ),
+        self.gathered.clear();
+        Ok(())
     }
-    Ok(())
 }
 
 /// Sends the size of the local terminal to the resize route `path`, now and after every change.

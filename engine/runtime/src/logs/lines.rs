@@ -29,7 +29,7 @@ impl LineCutter {
         while !piece.is_empty() {
             let room = MAX_MESSAGE_BYTES - self.held.len();
             let window = &piece[..piece.len().min(room)];
-            match window.iter().position(|byte| *byte == b'\n') {
+            match memchr::memchr(b'\n', window) {
                 Some(end) => {
                     self.emit(&window[..end], true, &mut emit);
                     piece = &piece[end + 1..];

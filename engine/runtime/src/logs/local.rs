@@ -199,6 +199,15 @@ pub fn split(buffer: &[u8]) -> Result<Option<Range<usize>>, Damaged> {
     }
 }
 
+/// Returns the start of the first complete record in bytes from the middle of a file. No message can imitate one,
+/// because the first field of a record begins with a line feed.
+pub fn first_start(bytes: &[u8]) -> Option<usize> {
+    (0..bytes.len()).find(|at| {
+        let rest = &bytes[*at..];
+        matches!(split(rest), Ok(Some(record)) if rest[record.clone()].starts_with(b"\n\x06std"))
+    })
+}
+
 /// The data is not a valid record of a `local` log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a record of a local log")]

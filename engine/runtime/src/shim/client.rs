@@ -503,7 +503,7 @@ pub struct AttachInput {
 impl AttachInput {
     /// Sends bytes to the stdin of the process. Waits while the process does not read.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        for chunk in bytes.chunks(32 * 1024) {
+        for chunk in bytes.chunks(64 * 1024) {
             self.writer
                 .write_all(&protocol::frame(FrameKind::Stdin, chunk))
                 .await?;
@@ -634,7 +634,12 @@ async fn next_frame<R: tokio::io::AsyncRead + Unpin>(
             whole.advance(range.start);
             return Ok(Some((kind, whole)));
         }
-        buffer.reserve(16 * 1024);
+        // Most connections carry only short messages.
+        buffer.reserve(if buffer.is_empty() {
+            16 << 10
+        } else {
+            96 << 10
+        });
         if reader.read_buf(buffer).await? == 0 {
             return if buffer.is_empty() {
                 Ok(None)

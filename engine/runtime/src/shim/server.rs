@@ -144,7 +144,7 @@ impl Server {
             killed_at: None,
             ending: None,
             exit: None,
-            buffer: vec![0; 32 * 1024].into_boxed_slice(),
+            buffer: vec![0; 64 * 1024].into_boxed_slice(),
         })
     }
 
@@ -536,16 +536,8 @@ impl Server {
         };
         let now = SystemClock.now();
 
-        let mut framed = None;
-        for connection in self
-            .connections
-            .iter_mut()
-            .filter(|connection| connection.wants(kind))
-        {
-            connection.send_at(
-                framed.get_or_insert_with(|| frame(kind, piece)).clone(),
-                now,
-            );
+        for connection in self.connections.iter_mut().filter(|one| one.wants(kind)) {
+            connection.send_at(frame(kind, piece), now);
         }
 
         if let Some(log) = &mut self.log {

@@ -27,6 +27,7 @@
 //! As in dockerd, `tail` counts records before they are filtered.
 
 mod generation;
+mod since;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -143,20 +144,33 @@ impl LogCursor {
         Ok(records - wanted)
     }
 
-    /// Creates a cursor at the position that `options.tail` selects.
+    /// Creates a cursor at the position that `options.tail` or `options.since` selects.
     pub fn open(path: &Path, format: LogFormat, options: &LogOptions) -> io::Result<Self> {
-        match options.tail {
-            Some(records) => Self::from_tail(path, format, records),
-            None => {
-                let mut cursor = Self::from_start(path, format)?;
-                let is_old =
-                    |file: &Generation| options.since.is_some_and(|since| file.ends_before(since));
-                while cursor.files.len() > 1 && cursor.files.front().is_some_and(is_old) {
-                    cursor.files.pop_front();
-                }
-                Ok(cursor)
-            }
+        if let Some(records) = options.tail {
+            return Self::from_tail(path, format, records);
         }
+        let mut cursor = Self::from_start(path, format)?;
+        if let Some(since) = options.since {
+            cursor.skip_to(since)?;
+        }
+        Ok(cursor)
+    }
+
+    /// Skips nearly all records before a time.
+    fn skip_to(&mut self, since: Timestamp) -> io::Result<()> {
+        while self.files.len() > 1 && self.files[0].ends_before(since) {
+            self.files.pop_front();
+        }
+        for index in (0..self.files.len()).rev() {
+            let generation = &mut self.files[index];
+            if let Some(offset) = since::offset(generation.records()?, self.format, since)? {
+                generation.offset = offset;
+                self.files.drain(..index);
+                break;
+            }
+            generation.release_records();
+        }
+        Ok(())
     }
 
     /// Reads about [`BLOCK`] bytes of the log, and returns the records in them.
@@ -277,7 +291,7 @@ impl LogCursor {
     fn take_lines(&mut self) -> Vec<LogFrame> {
         let mut frames = Vec::new();
         let mut from = 0;
-        while let Some(length) = self.buffer[from..].iter().position(|byte| *byte == b'\n') {
+        while let Some(length) = memchr::memchr(b'\n', &self.buffer[from..]) {
             frames.extend(decode(&self.buffer[from..from + length]));
             from += length + 1;
         }
@@ -302,7 +316,7 @@ fn tail_offset(file: &File, lines: usize) -> io::Result<(u64, usize)> {
         let size = usize::try_from(end).unwrap_or(BLOCK).min(BLOCK);
         let start = end - size as u64;
         file.read_exact_at(&mut block[..size], start)?;
-        for index in (0..size).rev().filter(|index| block[*index] == b'\n') {
+        for index in memchr::memrchr_iter(b'\n', &block[..size]) {
             if seen == lines {
                 return Ok((start + index as u64 + 1, lines));
             }

@@ -5,8 +5,8 @@
 //!   has not read is buffered, first in memory and then in a file without a name, which the kernel
 //!   deletes when the file is closed.
 //! - The buffer has a limit. If a client that is attached to a container exceeds the limit for two
-//!   seconds, the shim disconnects the client with an error. The shim of an exec does not
-//!   disconnect a slow client. The command of the exec has to wait until the client reads.
+//!   seconds, the shim disconnects the client with an error.
+//! - A client that is nearly as fast as the process sets the pace, because the way over the disk would slow both.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -21,6 +22,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use shoal_engine_sys::fs::free_bytes;
 use shoal_proto::error::Failure;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
 use crate::container::api::{OutputFrame, OutputKind, OutputStream};
 
@@ -28,6 +30,8 @@ use crate::container::api::{OutputFrame, OutputKind, OutputStream};
 const MEMORY_BYTES: usize = 1 << 20;
 /// Maximum size of the output that is buffered in the file.
 const FILE_BYTES: u64 = 1 << 30;
+/// Longest wait for a client whose buffer in memory is full, before output goes to the file.
+const PATIENCE: Duration = Duration::from_millis(20);
 /// Size of the queue between the buffer and the client, in frames.
 const AHEAD: usize = 4;
 /// Interval in bytes. The writer checks the free disk space each time it has written this many
@@ -61,9 +65,12 @@ async fn carry(
 ) {
     let mut is_open = true;
     let mut failure = None;
+    let mut taken_at = Instant::now();
     loop {
+        let is_patient = queue.is_about_to_overflow() && taken_at.elapsed() < PATIENCE;
         tokio::select! {
-            frame = source.next(), if is_open && queue.takes_more() => match frame {
+            () = async { sleep_until(taken_at + PATIENCE).await }, if is_patient => {}
+            frame = source.next(), if is_open && queue.takes_more() && !is_patient => match frame {
                 Some(Ok(frame)) => queue.push(frame).await,
                 Some(Err(error)) => {
                     failure = Some(error);
@@ -73,6 +80,7 @@ async fn carry(
             },
             permit = client.reserve(), if !queue.is_empty() => {
                 let Ok(permit) = permit else { return };
+                taken_at = Instant::now();
                 match queue.pop().await {
                     Ok(Some(frame)) => permit.send(Ok(frame)),
                     Ok(None) => {}
@@ -127,6 +135,11 @@ impl Queue {
                 .file
                 .as_ref()
                 .is_none_or(|file| file.behind() < self.most_in_file)
+    }
+
+    /// False once the file is in use: the shim would not wait until the client has read all of it.
+    fn is_about_to_overflow(&self) -> bool {
+        self.file.is_none() && self.memory_bytes >= self.most_in_memory
     }
 
     async fn push(&mut self, frame: OutputFrame) {
@@ -361,6 +374,25 @@ mod tests {
             assert_eq!(output.next().await.unwrap().unwrap(), piece(number));
         }
         assert!(output.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn source_is_read_while_the_client_catches_up() {
+        let folder = tempfile::tempdir().unwrap();
+        let (sender, frames) = mpsc::channel(1);
+        let source = tokio_stream::wrappers::ReceiverStream::new(frames).boxed();
+        let mut output = bounded(source, Queue::new(folder.path().to_owned(), 80, 1 << 20));
+        for number in 0..1_000 {
+            sender.send(Ok(piece(number))).await.unwrap();
+        }
+
+        sender.send(Ok(piece(1_000))).await.unwrap();
+        for _ in 0..500 {
+            output.next().await.unwrap().unwrap();
+            let _full = sender.try_send(Ok(piece(0)));
+        }
+        drop(sender);
+        assert!(output.count().await > 520);
     }
 
     #[tokio::test]

@@ -90,7 +90,7 @@ impl Source {
                 }
             },
             Self::Hijacked(reader) => {
-                let mut buffer = BytesMut::with_capacity(32 * 1024);
+                let mut buffer = BytesMut::with_capacity(64 * 1024);
                 match reader.read_buf(&mut buffer).await {
                     Ok(0) => Ok(None),
                     Ok(_) => Ok(Some(buffer.freeze())),

@@ -4,7 +4,7 @@
 mod merged;
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
+use std::sync::Arc;
 
 use anyhow::bail;
 use clap::Args;
@@ -14,9 +14,12 @@ use shoal_cli_client::stream::{Channel, Demultiplexer, Source};
 use shoal_cli_client::{escape, unless_missing};
 use shoal_render::human::listed_id;
 
-use crate::commands::attach::copy_output;
+use crate::commands::attach::{Printer, copy_output};
 use crate::commands::tasks::Names;
 use crate::parse::time;
+
+/// Least size of the parts in which nodes send a long line.
+const PART_BYTES: usize = 16 * 1024;
 
 /// Fetch the logs of a service or task
 #[derive(Debug, Args)]
@@ -122,6 +125,7 @@ impl LogFlags {
             while let Some((channel, data)) = demultiplexer.next_frame()? {
                 self.print(context, &mut prefixes, channel, &data).await?;
             }
+            prefixes.printer.flush()?;
         }
 
         Ok(())
@@ -134,34 +138,42 @@ impl LogFlags {
         channel: Channel,
         data: &[u8],
     ) -> anyhow::Result<()> {
-        if channel == Channel::SystemError {
-            bail!(
-                "error from daemon in stream: {}",
-                String::from_utf8_lossy(data)
-            );
+        if self.raw || channel == Channel::SystemError {
+            return prefixes.printer.push(channel, data);
         }
 
-        let line = if self.raw {
-            data.to_vec()
-        } else {
-            // The message stays as it is: it may have any encoding, or end within a character.
-            let (head, message) = split_head(data, self.timestamps);
-            let head = self
-                .head(context, prefixes, &String::from_utf8_lossy(head))
-                .await;
-            [head.as_bytes(), message].concat()
+        // The API sends `[timestamp ]details message`. The message may have any encoding, or end within a character.
+        let (timestamp, rest) = match self.timestamps {
+            true => split_word(data),
+            false => (&[][..], data),
         };
-        match channel {
-            Channel::Stderr => std::io::stderr().lock().write_all(&line)?,
-            _ => std::io::stdout().lock().write_all(&line)?,
+        let (details, message) = split_word(rest);
+        let head = match prefixes.heads.get(details) {
+            Some(head) => Arc::clone(head),
+            None => {
+                let text = String::from_utf8_lossy(details);
+                let head: Arc<str> = self.head(context, prefixes, &text).await.into();
+                prefixes.heads.insert(details.to_vec(), Arc::clone(&head));
+                head
+            }
+        };
+
+        let is_part = message.len() >= PART_BYTES && !message.ends_with(b"\n");
+        let unfinished = is_part.then(|| (channel, details.to_vec()));
+        let before = std::mem::replace(&mut prefixes.unfinished, unfinished);
+        let printer = &mut prefixes.printer;
+        if before.is_none_or(|before| before.0 != channel || before.1 != details) {
+            if self.timestamps {
+                printer.push(channel, timestamp)?;
+                printer.push(channel, b" ")?;
+            }
+            printer.push(channel, head.as_bytes())?;
         }
-        Ok(std::io::stdout().lock().flush()?)
+        printer.push(channel, message)
     }
 
-    /// Formats the start of a log line as docker does. The API sends `[timestamp ]details`; the result
-    /// is `[timestamp ]task@node | `.
-    async fn head(&self, context: &Context, prefixes: &mut Prefixes, head: &str) -> String {
-        let (timestamp, details) = head.split_once(' ').unwrap_or(("", head));
+    /// Formats the details of a log line as docker does: `task@node | `.
+    async fn head(&self, context: &Context, prefixes: &mut Prefixes, details: &str) -> String {
         let details: BTreeMap<String, String> = details
             .split(',')
             .filter_map(|pair| pair.split_once('='))
@@ -182,19 +194,15 @@ impl LogFlags {
             String::new()
         };
 
-        let space = if timestamp.is_empty() { "" } else { " " };
-        format!("{timestamp}{space}{prefix}    | {extra}")
+        format!("{prefix}    | {extra}")
     }
 }
 
-/// Splits `[timestamp ]details message` before the message.
-fn split_head(line: &[u8], has_timestamp: bool) -> (&[u8], &[u8]) {
-    let mut spaces = line.iter().enumerate().filter(|(_, byte)| **byte == b' ');
-    let end = spaces
-        .nth(usize::from(has_timestamp))
-        .map_or(line.len(), |(place, _)| place);
-    let (head, rest) = line.split_at(end);
-    (head, rest.get(1..).unwrap_or_default())
+/// Splits a line at its first space.
+fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
+    let end = line.iter().position(|byte| *byte == b' ');
+    let (word, rest) = line.split_at(end.unwrap_or(line.len()));
+    (word, rest.get(1..).unwrap_or_default())
 }
 
 /// Prefixes of log lines by task id, padded to the width of the longest prefix so far.
@@ -202,6 +210,11 @@ struct Prefixes {
     names: Names,
     known: BTreeMap<String, String>,
     width: usize,
+    /// The formatted details that have the present width.
+    heads: BTreeMap<Vec<u8>, Arc<str>>,
+    /// The channel and the details of the last frame, if its line goes on.
+    unfinished: Option<(Channel, Vec<u8>)>,
+    printer: Printer,
 }
 
 impl Prefixes {
@@ -210,6 +223,9 @@ impl Prefixes {
             names: Names::fetch(context, flags.no_resolve).await?,
             known: BTreeMap::new(),
             width: 0,
+            heads: BTreeMap::new(),
+            unfinished: None,
+            printer: Printer::default(),
         })
     }
 
@@ -224,7 +240,10 @@ impl Prefixes {
             }
             let node = self.names.node(node).to_owned();
             let prefix = format!("{name}@{node}");
-            self.width = self.width.max(prefix.len());
+            if prefix.len() > self.width {
+                self.width = prefix.len();
+                self.heads.clear();
+            }
             self.known.insert(task.to_owned(), prefix);
         }
 
@@ -246,18 +265,9 @@ mod tests {
     #[test]
     fn a_message_keeps_its_bytes() {
         assert_eq!(
-            split_head(b"a=1 Gr\xfcn  \xc3", false),
+            split_word(b"a=1 Gr\xfcn  \xc3"),
             (&b"a=1"[..], &b"Gr\xfcn  \xc3"[..])
         );
-        assert_eq!(
-            split_head(b"12:00 a=1 x y", true),
-            (&b"12:00 a=1"[..], &b"x y"[..])
-        );
-        assert_eq!(split_head(b"a=1", true), (&b"a=1"[..], &b""[..]));
-    }
-
-    #[test]
-    fn details_are_unescaped() {
-        assert_eq!(unescape("a%20b+c%zz%4"), "a b c%zz%4");
+        assert_eq!(split_word(b"a=1"), (&b"a=1"[..], &b""[..]));
     }
 }

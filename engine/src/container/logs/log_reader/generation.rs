@@ -113,6 +113,11 @@ impl Generation {
         }
     }
 
+    /// Frees the memory of the uncompressed records until they are needed.
+    pub(super) fn release_records(&mut self) {
+        self.unpacked = None;
+    }
+
     /// Returns the file with the uncompressed records. Decompresses a compressed file at the first
     /// call.
     pub(super) fn records(&mut self) -> io::Result<&File> {

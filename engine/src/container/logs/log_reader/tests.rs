@@ -369,3 +369,40 @@ fn files_from_before_since_are_not_read() {
     let mut cursor = LogCursor::open(&path, LogFormat::JsonLines, &options).unwrap();
     assert_eq!(drain(&mut cursor), [1, 2]);
 }
+
+#[test]
+fn since_skips_most_older_records_and_no_newer_one() {
+    const COUNT: usize = 30_000;
+    let local_record = |number: usize| {
+        // The time is a varint of three bytes.
+        let time = [number & 127 | 128, number >> 7 & 127 | 128, number >> 14];
+        let time = time.map(|byte| u8::try_from(byte).unwrap());
+        let text = format!("line {number:05}");
+        let body = [b"\n\x06stdout\x10", &time[..], b"\x1a\x0a", text.as_bytes()].concat();
+        let length = u32::try_from(body.len()).unwrap().to_be_bytes();
+        [&length[..], &body, &length].concat()
+    };
+    let json = Vec::from_iter((0..COUNT).map(|number| line(number).into_bytes()));
+    let local = Vec::from_iter((0..COUNT).map(local_record));
+    let json_start = Timestamp::parse("2026-01-01T00:00:00Z").unwrap().0;
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log");
+    for (format, records, start) in [
+        (LogFormat::JsonLines, json, json_start),
+        (LogFormat::Local, local, 0),
+    ] {
+        let (older, newer) = records.split_at(COUNT / 3);
+        std::fs::write(numbered(&path, 1, false), older.concat()).unwrap();
+        std::fs::write(&path, newer.concat()).unwrap();
+        for wanted in [0, 7_777, COUNT / 3, 15_000, COUNT - 1] {
+            let options = LogOptions {
+                since: Some(Timestamp(start + i64::try_from(wanted).unwrap())),
+                ..LogOptions::default()
+            };
+            let read = drain(&mut LogCursor::open(&path, format, &options).unwrap());
+            assert!((read[0]..read[0] + 1_000).contains(&wanted), "{format:?}");
+            assert_eq!(read, Vec::from_iter(read[0]..COUNT));
+        }
+    }
+}

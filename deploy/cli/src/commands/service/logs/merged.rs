@@ -2,14 +2,14 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use shoal_api_types::Service;
 use shoal_cli_client::context::Context;
 use shoal_cli_client::stream::{Channel, Demultiplexer, Source};
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_proto::time::Timestamp;
 
-use super::{LogFlags, Prefixes, split_head};
+use super::{LogFlags, Prefixes, split_word};
 
 /// Longest line of a terminal that is kept while its end is missing.
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -36,20 +36,31 @@ impl LogFlags {
             );
         }
 
-        while let Some(merged) = merge.next().await {
-            let Merged::Item(frame) = merged else {
-                continue;
+        loop {
+            let merged = match merge.next().now_or_never() {
+                Some(merged) => merged,
+                None => {
+                    prefixes.printer.flush()?;
+                    merge.next().await
+                }
             };
-            let (channel, data) = frame?;
+            let (channel, data) = match merged {
+                Some(Merged::Item(Ok(frame))) => frame,
+                Some(Merged::CaughtUp) => continue,
+                Some(Merged::Item(Err(error))) => {
+                    prefixes.printer.flush()?;
+                    return Err(error);
+                }
+                None => return Ok(prefixes.printer.flush()?),
+            };
             let keeps_start = self.timestamps || channel == Channel::SystemError;
             let line = if keeps_start {
                 &data[..]
             } else {
-                split_head(&data, false).1
+                split_word(&data).1
             };
             self.print(context, &mut prefixes, channel, line).await?;
         }
-        Ok(())
     }
 
     async fn frames(&self, context: &Context, service: &Service) -> anyhow::Result<Frames> {
@@ -106,6 +117,6 @@ impl Frames {
 }
 
 fn time(line: &[u8]) -> Option<Timestamp> {
-    let (first_word, _) = split_head(line, false);
+    let (first_word, _) = split_word(line);
     Timestamp::parse(std::str::from_utf8(first_word).ok()?).ok()
 }
