@@ -24,7 +24,7 @@ fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
     let flags = format!("--constraint node.labels.gpu==yes -l com.docker.stack.namespace={MARKUP}");
     lab.service("m1", "stuck", &flags, &["true"])?;
     crate::volumes::until_listed(&lab, "rows,w1,unused")?;
-    lab.add_shelf("--without-state")?;
+    lab.add_shelf("--without-state --all-services=false")?;
     let password = format!("{}/password", lab.dir());
     std::fs::write(&password, "hidden")?;
     lab.ok("m1", &format!("secret create password {password}"))?;

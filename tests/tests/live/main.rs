@@ -89,5 +89,6 @@ mod team;
 mod upgrade;
 mod users;
 mod volumes;
+mod waits;
 mod why;
 mod year;

@@ -3,7 +3,7 @@
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [scale] [steps]
 //! [images] [spread] [builds] [crowded] [ports] [routes] [overlay] [compose] [dashboard] [scan] [volumes]
-//! [machines]`.
+//! [machines] [backups] [waits]`.
 //! The default is to run all benchmarks.
 
 mod agents;
@@ -29,6 +29,7 @@ mod spread;
 mod start;
 mod steps;
 mod volumes;
+mod waits;
 
 use anyhow::Context;
 use shoal_tests::command::run;
@@ -36,8 +37,9 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 31] = [
+const GROUPS: [Group; 32] = [
     ("start", start::measure),
+    ("waits", waits::measure),
     ("deploy", deploy::measure),
     ("storing", deploy::measure_storing),
     ("failover", failover::measure),
