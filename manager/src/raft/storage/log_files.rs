@@ -81,6 +81,7 @@ impl LogFiles {
         }
 
         let mut entries = transaction.open_table(ENTRIES).map_err(io_error)?;
+        let mut meta = transaction.open_table(META).map_err(io_error)?;
         for indexes in &edits.deleted {
             entries
                 .retain_in(indexes.clone(), |_, _| false)
@@ -89,20 +90,14 @@ impl LogFiles {
         for (index, record) in &edits.records.entries {
             entries.insert(index, &record[..]).map_err(io_error)?;
         }
-        drop(entries);
-
-        // Most writes only append, and an opened table costs time at the commit.
-        if edits.records.entries.is_empty() || !edits.records.meta.is_empty() || edits.ends_journal
-        {
-            let mut meta = transaction.open_table(META).map_err(io_error)?;
-            for (key, record) in &edits.records.meta {
-                meta.insert(&key[..], &record[..]).map_err(io_error)?;
-            }
-            if edits.ends_journal {
-                meta.remove(EPOCH).map_err(io_error)?;
-            }
+        for (key, record) in &edits.records.meta {
+            meta.insert(&key[..], &record[..]).map_err(io_error)?;
+        }
+        if edits.ends_journal {
+            meta.remove(EPOCH).map_err(io_error)?;
         }
 
+        drop((entries, meta));
         self.delays
             .measure(|| transaction.commit())
             .map_err(io_error)

@@ -17,7 +17,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -40,8 +39,6 @@ use crate::seal::Keyring;
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
-/// Shortest time between two writes of the commit position with appends, whose transactions it makes larger.
-const COMMITTED_PAUSE: Duration = Duration::from_secs(1);
 /// Size of the queue to the thread, in commands.
 const QUEUE: usize = 1024;
 /// Largest number of commands in one transaction.
@@ -118,8 +115,6 @@ struct Memory {
     vote: Option<Vote>,
     committed: Option<LogId>,
     committed_on_disk: Option<LogId>,
-    /// `None` until this process has written the commit position.
-    committed_written_at: Option<Instant>,
     purged: Option<LogId>,
     last: Option<LogId>,
 }
@@ -465,15 +460,9 @@ fn new_commit_position(memory: &Memory, group: &[Command]) -> Option<LogId> {
         }
     }
 
-    let is_append = |command: &Command| matches!(command, Command::Append { .. });
-    let is_recent = |at: Instant| at.elapsed() < COMMITTED_PAUSE;
-    let can_wait = !group.is_empty()
-        && group.iter().all(is_append)
-        && memory.committed_written_at.is_some_and(is_recent);
     memory.committed.filter(|committed| {
-        let is_due =
-            committed.index < durable_next && !can_wait || Flaw::CommitBeyondLog.is_planted();
-        is_due && memory.committed_on_disk.as_ref() != Some(committed)
+        let is_durable = committed.index < durable_next || Flaw::CommitBeyondLog.is_planted();
+        is_durable && memory.committed_on_disk.as_ref() != Some(committed)
     })
 }
 
@@ -514,7 +503,6 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
     let mut memory = shared.memory();
     if committed.is_some() {
         memory.committed_on_disk = committed;
-        memory.committed_written_at = Some(Instant::now());
     }
     if let Some(index) = appended_to {
         memory.durable_next = memory.durable_next.max(index + 1);
@@ -577,8 +565,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Keeps the commit position in memory; a later append or the stop writes it to disk. If the
-    /// position is lost, a restarted node asks the leader for it. Recoveries read the whole log.
+    /// Keeps the commit position in memory; the next append writes it to disk. This saves one sync
+    /// for each commit. If the position is lost, a restarted node asks the leader for it. It must not be
+    /// written less often: after a crash, only entries up to it are guarded against a leader with another history.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.memory().committed = committed;
         Ok(())
