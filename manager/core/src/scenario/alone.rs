@@ -349,6 +349,27 @@ fn plan_after_outage(world: &mut World, seconds: u64) {
 }
 
 #[test]
+fn an_outage_does_not_use_up_the_wait_for_a_predecessor() {
+    let (mut world, web) = started(1, replicated("web", 1));
+    world.pass(60);
+    world.update(web, |spec| image(spec, "web:2"));
+    world.settle();
+    let new = world.runnable(web).into_iter().find(|task| task.by_update);
+    let new = new.unwrap().id;
+    world.report(new, TaskState::Ready);
+    world.settle();
+
+    world.pass(600);
+    world.fail_over();
+    plan_after_outage(&mut world, 0);
+    let desired = |world: &World| world.store.task(new).unwrap().desired_state;
+    assert_eq!(desired(&world), TaskState::Ready);
+    world.pass(100);
+    plan_after_outage(&mut world, 100);
+    assert_eq!(desired(&world), TaskState::Running);
+}
+
+#[test]
 fn a_restart_in_place_fails_an_update_and_proves_no_spec() {
     for (action, expected) in [
         (FailureAction::Pause, "paused"),

@@ -332,7 +332,12 @@ pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>], tasks: &[&Arc
             // An agent that never reports the end of a task must not block the slot forever.
             // A prepared task does not change any more, so its predecessor was told to stop after this
             // time.
-            Some(grace) => task.meta.updated_at.after(*grace).after(STOP_TIMEOUT),
+            Some(grace) => {
+                let limit = grace.saturating_add(STOP_TIMEOUT);
+                // While the managers were away, no node could get the order or report the stop.
+                let rest = limit.saturating_sub(draft.contact.unwrap_or(limit));
+                task.meta.updated_at.after(limit).max(draft.now.after(rest))
+            }
             None => Timestamp::ZERO,
         };
         let start = task.not_before.max(stopped_by);
