@@ -270,4 +270,9 @@ mod tests {
         );
         assert_eq!(split_word(b"a=1"), (&b"a=1"[..], &b""[..]));
     }
+
+    #[test]
+    fn details_are_unescaped() {
+        assert_eq!(unescape("a%20b+c%zz%4"), "a b c%zz%4");
+    }
 }

@@ -2,8 +2,8 @@
 //!
 //! As in docker, the service and its up-to-date tasks are polled, and each task has a progress bar
 //! if there are at most 20. Once all tasks are running, they are watched for the update's monitor
-//! period, unless none of them is new. Unlike docker, Shoal shows why a task is waiting, and the command fails if the update
-//! was rolled back.
+//! period, unless none of them is new. Unlike docker, Shoal shows why a task is waiting, and the
+//! command fails if the update was rolled back.
 
 pub(super) mod job;
 mod judge;
@@ -63,9 +63,11 @@ impl OldTasks {
         context: &Context,
         service: &Service,
         spec: &ServiceSpec,
+        detach: bool,
     ) -> anyhow::Result<Self> {
         let old = &service.spec;
-        if spec.task_template != old.task_template
+        if detach
+            || spec.task_template != old.task_template
             || spec.endpoint_spec != old.endpoint_spec
             || service.update_state().ends_with("paused")
         {

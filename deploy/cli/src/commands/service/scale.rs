@@ -67,10 +67,7 @@ async fn scale(
     let service = context.service(name).await?;
     let body = scaled(&service.spec, name, replicas)?;
     let is_paused = service.update_state().ends_with("paused");
-    let old = match detach {
-        true => OldTasks::default(),
-        false => OldTasks::of(context, &service, &body).await?,
-    };
+    let old = OldTasks::of(context, &service, &body, detach).await?;
     // An unchanged spec would take up a failed update.
     if body.mode != service.spec.mode || !is_paused {
         send(context, &service, body, Default::default()).await?;

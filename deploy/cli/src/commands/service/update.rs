@@ -192,10 +192,7 @@ impl UpdateArgs {
         }
 
         let login = super::registry_auth(context, &self.spec, &body).await;
-        let old = match self.spec.detach {
-            true => OldTasks::default(),
-            false => OldTasks::of(context, &service, &body).await?,
-        };
+        let old = OldTasks::of(context, &service, &body, self.spec.detach).await?;
         send(
             context,
             &service,
