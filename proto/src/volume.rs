@@ -68,6 +68,8 @@ pub enum Duty {
     Close,
     /// A backup or a standby copy has replaced this copy, which becomes a volume of another name.
     SetAside,
+    /// The store was recovered, and may lack a move that has closed this copy. It stays as it is, and the node reports.
+    Report,
 }
 
 /// The way to the current copy for a node that has no copy with the record's mark.

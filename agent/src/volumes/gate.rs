@@ -45,6 +45,7 @@ fn reason(view: &View, name: &str) -> Option<&'static str> {
             Duty::Receive(_) => "it is moving to this node",
             Duty::Send(transfer) if transfer.is_last_pass => "it is moving to another node",
             _ if view.copies.has(record, CopyState::Open) => return None,
+            Duty::Report => "the cluster was recovered, and is learning this node's volumes",
             Duty::Hold {
                 origin: Origin::New,
                 ..

@@ -60,6 +60,7 @@ fn step<'a>(record: &VolumeRecord, orders: &Orders, copies: &'a Copies) -> Optio
     let epoch = epoch_of(copy, record.mark)?;
     let is_open = copy.state == CopyState::Open;
     let action = match record.duty {
+        Duty::Report => return None,
         Duty::Send(_) if epoch != record.mark.epoch => return None,
         Duty::Send(transfer) if !transfer.is_last_pass => (!is_open).then_some(open)?,
         _ if is_open => Action::Close,

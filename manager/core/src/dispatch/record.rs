@@ -83,6 +83,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || old.status.silent != new.status.silent
         || old.ingress_address != new.ingress_address
         || old.tunnel != new.tunnel
+        || old.reported_after != new.reported_after
         || takes_part(old) != takes_part(new)
         || level(old) != level(new)
 }

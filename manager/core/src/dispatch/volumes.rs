@@ -8,7 +8,7 @@ use shoal_proto::volume::VolumeRecord;
 
 use super::touched::Touched;
 use crate::store::{Store, nodes_of};
-use crate::volumes::record;
+use crate::volumes::{census, record};
 
 /// Returns the changed records with their nodes. `None` deletes a record.
 pub(super) fn changed(
@@ -31,6 +31,9 @@ pub(super) fn changed(
     let limit = |store: &Store| store.cluster()?.spec.volume_bytes_per_second;
     if limit(old) != limit(new) {
         ids.extend(new.volumes_moving().map(|volume| volume.id));
+    }
+    if census::round(old) != census::round(new) {
+        ids.extend(new.volumes().map(|volume| volume.id));
     }
 
     let mut changed = Vec::new();

@@ -2,28 +2,24 @@
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use shoal_proto::object::{Attachment, Config, Network, Node, Secret, Service, Volume};
 
-use super::kinds::Kind;
 use super::{Event, Store};
 use crate::store::change::Object;
 
 impl Store {
-    /// Returns one event for each object that nodes may need, and that differs from `old`. The comparison skips the
-    /// branches that both versions share, so its cost grows with the difference.
+    /// Returns one event for each object that differs from `old`. The comparison skips the branches that both versions
+    /// share, so its cost grows with the difference.
     pub fn difference_from(&self, old: &Self) -> Vec<Event> {
-        let of = |row: usize| self.compare(&old.tables[row], &self.tables[row]);
-        let later = [
-            Network::ROW,
-            Secret::ROW,
-            Config::ROW,
-            Attachment::ROW,
-            Volume::ROW,
-        ];
-        of(Node::ROW)
-            .chain(of(Service::ROW))
+        let cluster = (old.cluster != self.cluster).then(|| Event {
+            version: self.version,
+            before: old.cluster.clone().map(Object::from),
+            after: self.cluster.clone().map(Object::from),
+        });
+        let tables = old.tables.iter().zip(&self.tables);
+        tables
+            .flat_map(|(old, new)| self.compare(old, new))
             .chain(self.compare(&old.tasks, &self.tasks))
-            .chain(later.into_iter().flat_map(of))
+            .chain(cluster)
             .collect()
     }
 
@@ -56,7 +52,7 @@ mod tests {
 
     use proptest::prelude::*;
     use shoal_proto::id::NodeId;
-    use shoal_proto::object::Node;
+    use shoal_proto::object::{Certificate, Cluster, Node};
     use shoal_proto::time::Timestamp;
 
     use super::*;
@@ -71,6 +67,20 @@ mod tests {
             }),
             false => Change::delete(ObjectKey::Node(id)),
         }
+    }
+
+    #[test]
+    fn the_difference_includes_certificates_and_the_cluster() {
+        let mut new = Store::new();
+        let changes = [
+            Change::put(Certificate::default()),
+            Change::put(Cluster::default()),
+        ];
+        new.apply(1, Timestamp(1), &changes).unwrap();
+
+        let found = new.difference_from(&Store::new());
+        let keys = Vec::from_iter(found.iter().filter_map(Event::key));
+        assert_eq!(keys, Vec::from_iter(changes.iter().map(Change::key)));
     }
 
     #[test]

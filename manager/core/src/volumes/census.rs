@@ -30,12 +30,23 @@ fn owed_by(store: &Store, node: &Node) -> Option<u64> {
     (counts && node.reported_after != Some(version)).then_some(version)
 }
 
+/// Returns the version of the recovery after which reports are noted. A lower level notes none, so its wait has its
+/// full length.
+pub(crate) fn round(store: &Store) -> Option<u64> {
+    let version = store.cluster()?.recovery.as_ref()?.version;
+    store.allows(Feature::Census).then_some(version)
+}
+
+/// Returns whether the next report of a node is its first after a recovery.
+pub(super) fn is_first(store: &Store, id: NodeId) -> bool {
+    let owed = || owed_by(store, store.node(id)?);
+    round(store).is_some() && owed().is_some()
+}
+
 /// Returns the change that notes the first report of a node after a recovery; `None` for every other report.
-/// A lower level notes none, so its wait has its full length.
 pub(super) fn note(store: &Store, id: NodeId) -> Option<Change> {
-    store.allows(Feature::Census).then_some(())?;
     let patch = NodePatch {
-        reported_after: Some(owed_by(store, store.node(id)?)?),
+        reported_after: Some(round(store).filter(|_| is_first(store, id))?),
         ..NodePatch::default()
     };
     Some(Change::Node {

@@ -4,6 +4,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{MovePhase, StandbyCopy, Standing, Volume, VolumeMove};
 use shoal_proto::volume::{Duty, Origin, Transfer, VolumeRecord};
 
+use super::census;
 use super::wait::{last_resort, may_be_lost};
 use crate::store::Store;
 
@@ -29,6 +30,14 @@ pub(crate) fn record(store: &Store, volume: &Volume, node: NodeId) -> Option<Vol
                 || volume.former_standbys.iter().any(is_here) && may_be_lost(store, volume);
             is_kept.then_some(Duty::Keep)
         })?,
+    };
+    let opens = match duty {
+        Duty::Send(transfer) => !transfer.is_last_pass,
+        _ => matches!(duty, Duty::Hold { .. }),
+    };
+    let duty = match opens && census::is_first(store, node) {
+        true => Duty::Report,
+        false => duty,
     };
     Some(VolumeRecord {
         name: volume.name.clone(),

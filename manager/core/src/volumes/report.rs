@@ -147,7 +147,7 @@ impl<'a> Disk<'a> {
             store,
             node,
             seen_version: report.seen_version,
-            is_first: census::note(store, node).is_some(),
+            is_first: census::is_first(store, node),
             visible,
             hidden,
             outcomes,
@@ -268,8 +268,10 @@ impl<'a> Disk<'a> {
         else {
             return self.review_absent(next);
         };
-        // A restored store may have missed a move away and back, and then a further move that has closed the copy.
-        if epoch > volume.epoch && copy.state == CopyState::Closed {
+        // A restored store may have missed the move that has closed the copy, also after a move away and back.
+        let phase = volume.moving.as_ref().map(|moving| moving.phase);
+        let is_unexpected = self.is_first && phase != Some(MovePhase::Finishing);
+        if copy.state == CopyState::Closed && (is_unexpected || epoch > volume.epoch) {
             next.standing = Standing::InDoubt;
         }
         Some(Volume {

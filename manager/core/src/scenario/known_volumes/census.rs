@@ -136,3 +136,19 @@ fn a_task_that_waits_on_the_former_node_does_not_start_there() {
     );
     assert_eq!(site.place(db), "n2");
 }
+
+#[test]
+fn a_copy_that_a_lost_move_has_closed_stays_closed() {
+    let (mut site, _) = Site::with(single("db"));
+    site.disk(1)[0].state = CopyState::Closed;
+    site.restore();
+    let duties = |site: &Site| {
+        Vec::from_iter(records(&site.world.store, node(1)).map(|record| record.duty))
+    };
+    assert_eq!(duties(&site), [Duty::Report]);
+
+    site.pass(1);
+    assert_eq!(duties(&site), [Duty::Close]);
+    let cures = site.cures().concat();
+    assert!(cures.contains("shoal volume use rows"), "{cures}");
+}
