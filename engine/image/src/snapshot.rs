@@ -582,6 +582,15 @@ impl Snapshots {
     /// # Errors
     /// Fails if the files cannot be deleted.
     pub fn remove(&self, container: &str) -> Result<(), Failure> {
+        self.remove_telling(container, || ())
+    }
+
+    /// As [`Self::remove`]. Calls `released` if only the deletion of hidden files is left, which [`Self::open`] would
+    /// complete.
+    ///
+    /// # Errors
+    /// Fails if the files cannot be deleted.
+    pub fn remove_telling(&self, container: &str, released: impl FnOnce()) -> Result<(), Failure> {
         let inner = &*self.inner;
         let Some(record) = inner.known().remove(container) else {
             return match read_record(&inner.root, OsStr::new(container)) {
@@ -606,17 +615,17 @@ impl Snapshots {
         let hidden = OsString::from(format!(".{container}"));
         let renamed = inner.root.rename(name, &inner.root, &hidden);
         // Deleting the files can take long, and somebody may want to delete the image meanwhile.
-        let released = record
-            .layers
-            .iter()
-            .map(|layer| inner.layers.release(layer));
-        let released: Vec<_> = released.collect();
+        let layers = record.layers.iter();
+        let layers = Vec::from_iter(layers.map(|layer| inner.layers.release(layer)));
         let removed = match renamed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(_) => inner.root.remove_tree(name),
-            Ok(()) => inner.root.remove_tree(&hidden),
+            Ok(()) => {
+                released();
+                inner.root.remove_tree(&hidden)
+            }
         };
-        for result in released {
+        for result in layers {
             result.map_err(SnapshotError::Layer)?;
         }
 

@@ -638,8 +638,15 @@ impl NetworkController {
 /// until the kernel has finished. For this reason, this function is not called when the daemon
 /// starts, but only after a sandbox was created.
 fn refill(core: &Arc<Core>) {
-    let core = Arc::clone(core);
-    tokio::task::spawn_blocking(move || core.spares.refill(core.options.id_map.as_ref()));
+    /// Lets the container that has taken a spare start first. Both need the kernel's lock for links.
+    const PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+    let core = Arc::downgrade(core);
+    tokio::spawn(async move {
+        tokio::time::sleep(PAUSE).await;
+        if let Some(core) = core.upgrade() {
+            tokio::task::spawn_blocking(move || core.spares.refill(core.options.id_map.as_ref()));
+        }
+    });
 }
 
 /// Returns the addresses that a container's `/etc/hosts` lists for its host name. Addresses on the

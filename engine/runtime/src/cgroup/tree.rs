@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use rustix::event::EventfdFlags;
 use shoal_engine_sys::fs::if_present;
@@ -37,8 +38,18 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// Finds the cgroup hierarchies of the host. Fails if none is mounted at `/sys/fs/cgroup`.
+    /// Finds the cgroup hierarchies of the host, once for a process and its forks. Fails if none is mounted at
+    /// `/sys/fs/cgroup`.
     pub fn detect() -> io::Result<Self> {
+        static FOUND: OnceLock<Layout> = OnceLock::new();
+        if let Some(found) = FOUND.get() {
+            return Ok(found.clone());
+        }
+        let found = Self::read()?;
+        Ok(FOUND.get_or_init(|| found).clone())
+    }
+
+    fn read() -> io::Result<Self> {
         let root = Path::new(ROOT);
         if rustix::fs::statfs(root)?.f_type == UNIFIED_MAGIC {
             return Ok(Self::V2(root.to_owned()));

@@ -153,6 +153,8 @@ pub(super) fn run(socket: OwnedFd) -> io::Result<Option<ShimLaunch>> {
     // The title only helps people who read `ps`.
     let _ = process::set_title(&[b"shoal", b"shim", b"zygote"]);
     let single = SingleThread::prove()?;
+    // The shims inherit the result, and report a failure themselves.
+    let _ = crate::cgroup::tree::Layout::detect();
     // Release the memory pages of the program. This does not slow down the forked shims, because a
     // fork does not copy the mappings of these pages.
     let _ = memory::release_program();

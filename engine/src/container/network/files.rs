@@ -89,8 +89,7 @@ pub(crate) fn prepare(record: &Record, folder: &Path, map: Option<&IdMap>) -> Re
     Ok(())
 }
 
-/// Writes the hosts file and the resolver configuration once the container's addresses are known.
-/// The files are small, so the function writes them without a blocking thread.
+/// Writes the hosts file and the resolver configuration once the container's addresses are known. Blocks.
 pub(crate) fn fill(inner: &Inner, container: &Container) -> Result<(), Failure> {
     let record = container.record().clone();
     fill_folder(inner, &record, &container.folder)

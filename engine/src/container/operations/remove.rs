@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use shoal_engine_sys::fs::ignore_missing;
@@ -144,12 +143,8 @@ pub(crate) fn finish<'a>(
     })
 }
 
-/// Time that a removal waits for the deletion of the container's files. While the disk is busy with a new
-/// image, the deletion can take seconds.
-const DELETE_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// Deletes everything that the container has on disk. The rest of a slow deletion continues in the background
-/// if the next daemon would also complete it.
+/// Deletes everything that the container has on disk. Once its secrets are gone and its image is released, the rest
+/// continues in the background, if the next daemon would also complete it.
 async fn delete(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
@@ -161,19 +156,13 @@ async fn delete(
         let container = Arc::clone(container);
         spawn_blocking(move || remove_from_disk(&inner, &container, with_volumes, tell))
     };
-    let timeout = async {
-        match is_forgotten.await {
-            Ok(()) => tokio::time::sleep(DELETE_TIMEOUT).await,
-            Err(_) => std::future::pending().await,
-        }
-    };
     let flat = |done: Result<Result<(), Failure>, JoinError>| {
         done.unwrap_or_else(|error| Err(Failure::internal(&error)))
     };
     tokio::select! {
         biased;
         done = &mut deletion => return flat(done),
-        () = timeout => {}
+        Ok(()) = is_forgotten => {}
     }
     let id = container.id.clone();
     inner.pending.spawn(async move {
@@ -194,7 +183,7 @@ async fn delete(
 /// If the daemon dies during the removal, the next daemon completes the removal. The first step
 /// prepares this:
 /// - If there are no anonymous volumes to remove, the first step renames the record to [`REMOVED_FILE`]. The next
-///   daemon removes the files of every such container. `tell` gets a message then.
+///   daemon removes the files of every such container. So `tell` gets a message as soon as only files are left.
 /// - Otherwise the record is still needed, because it names the volumes. The first step saves the
 ///   record with [`Phase::Removing`], and the next daemon continues the removal.
 #[tracing::instrument(level = "debug", skip_all)]
@@ -216,11 +205,8 @@ fn remove_from_disk(
     let record = container.record().clone();
     inner.task_logs.keep(&record, &container.folder);
     if anonymous.is_empty() {
-        remove_record(container)?;
-        // The removal may have ended without waiting.
-        let _ = tell.send(());
+        container.end_saving(remove_record)?;
     } else {
-        drop(tell);
         let _logged_by_save = container.save();
     }
     let mounts_images = container
@@ -231,9 +217,14 @@ fn remove_from_disk(
     if mounts_images {
         image_mounts::remove(inner, &container.id);
     }
-    inner.snapshots.remove(&container.id)?;
-    inner.images.note_use(&container.record().image);
+    inner.images.note_use(&record.image);
     files::remove(&inner.files_folder(&container.id));
+    inner.snapshots.remove_telling(&container.id, || {
+        if anonymous.is_empty() {
+            // The removal may have ended without waiting.
+            let _ = tell.send(());
+        }
+    })?;
     container.end_saving(remove_record)?;
     remove_folder(&container.folder);
     remove_folder(&inner.shim_folder(&container.id));

@@ -200,7 +200,13 @@ async fn run(
 
     // Without the boxes, a debug build has several copies of these large futures on its stack.
     let attach = Box::pin(network::attach(inner, container));
-    let attach = inner.metrics.stepped(Step::Network, attach);
+    let attach = async {
+        inner.metrics.stepped(Step::Network, attach).await?;
+        let (of_thread, container) = (Arc::clone(inner), Arc::clone(container));
+        let filled = tokio::task::spawn_blocking(move || files::fill(&of_thread, &container));
+        let filled = inner.metrics.stepped(Step::Files, filled).await;
+        Ok::<_, LaunchError>(filled.map_err(|error| Failure::internal(&error))??)
+    };
     let spawn = Box::pin(launch::spawn(
         inner, container, &record, namespace, disk, checkpoint, given_up,
     ));
@@ -225,17 +231,6 @@ async fn run(
     note_parts(&inner.metrics, &shim);
     container.set_shim(Some(shim.clone()));
     attached?;
-
-    let filled = {
-        let inner = Arc::clone(inner);
-        let container = Arc::clone(container);
-        tokio::task::spawn_blocking(move || files::fill(&inner, &container))
-    };
-    inner
-        .metrics
-        .stepped(Step::Files, filled)
-        .await
-        .map_err(|error| LaunchError::from(Failure::internal(&error)))??;
 
     let connected = streams::connect_waiting(container, &shim)
         .instrument(tracing::debug_span!("connect_clients"));
