@@ -7,6 +7,7 @@ use std::time::Duration;
 use shoal_proto::error::Failure;
 use shoal_proto::volume::{CopyState, Duty, Outcome, TransferReport, VolumeRecord};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::disk::{Pass, VolumeDisk};
 use super::plan::{self, Action, Needed, Step};
@@ -15,6 +16,10 @@ use super::state::{Copies, Orders, View, VolumeState};
 
 /// Pause before failed actions are repeated.
 const RETRY: Duration = Duration::from_secs(2);
+/// Time without a change that ends a series of changes, and the longest wait for that. A turn writes to the disk, and
+/// would delay each step of a script that creates or removes many volumes.
+const QUIET: Duration = Duration::from_millis(20);
+const LONGEST_SERIES: Duration = Duration::from_secs(1);
 /// The longest chain of actions: close, retire, open a namesake, and drop its tombstone.
 const ROUNDS: usize = 4;
 
@@ -49,10 +54,17 @@ pub(crate) async fn run(disk: Arc<dyn VolumeDisk>, state: watch::Sender<VolumeSt
             biased;
             _ = changes.wait_for(|state| state.orders != orders) => {}
             () = keeper.pulls.finished() => {}
-            () = keeper.disk.changed() => {}
+            () = series(&*keeper.disk) => {}
             () = tokio::time::sleep(RETRY), if !keeper.troubles.is_empty() => {}
         }
     }
+}
+
+/// Waits for a change of the disk, and for those that follow at once.
+async fn series(disk: &dyn VolumeDisk) {
+    disk.changed().await;
+    let quiet = async { while timeout(QUIET, disk.changed()).await.is_ok() {} };
+    let _is_long = timeout(LONGEST_SERIES, quiet).await;
 }
 
 impl Keeper {

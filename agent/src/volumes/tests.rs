@@ -466,3 +466,31 @@ fn the_volumes_of_a_promotion_open_at_one_time_although_the_leader_knew_an_older
     );
     assert_eq!(opened, [CopyState::Standby { at: time(6) }; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_stays_as_it_is_until_a_recovered_store_has_heard_of_it() {
+    for state in [Open, Closed] {
+        let node = Node::with(vec![copy(2, state)]);
+        assert_eq!(node.order(Duty::Report).await.copies, [copy(2, state)]);
+        assert_eq!(node.gate().is_ok(), state == Open);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endless_series_of_new_volumes_is_reported_once_a_second() {
+    let node = Node::with(Vec::new());
+    node.assign(None);
+    settle().await;
+
+    let mut counts = BTreeSet::new();
+    for number in 0..250 {
+        node.disk.add(CopyReport {
+            name: format!("v{number}"),
+            ..namesake(None)
+        });
+        sleep(Duration::from_millis(10)).await;
+        let view = node.state.borrow().view.clone().unwrap().unwrap();
+        counts.insert(view.report().copies.len());
+    }
+    assert_eq!(counts.len(), 3, "{counts:?}");
+}
