@@ -517,6 +517,14 @@ fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
     nodes
 }
 
+/// Returns the facts of a node on which its records of networks depend. The record of the routing mesh contains the
+/// node's own address on the mesh. The MTU of a network depends on the family of the underlay.
+fn own_facts(store: &Store, node: NodeId) -> Option<impl PartialEq + use<>> {
+    let node = store.node(node)?;
+    let has_ipv6 = crate::network::hosts::data_address(node).is_some_and(|addr| addr.is_ipv6());
+    Some((node.ingress_address, has_ipv6))
+}
+
 /// Adds the differences between the needs of a node before and after, except the contents of networks.
 fn population(
     old: &Store,
@@ -552,14 +560,7 @@ fn population(
         items.extend(record.map(|item| (item.key(), Some(item))));
     }
 
-    // The record of the routing mesh contains the node's own address on the mesh. The MTU of a network depends on
-    // the family of the underlay.
-    let own_facts = |store: &Store| {
-        let node = store.node(node)?;
-        let has_ipv6 = crate::network::hosts::data_address(node).is_some_and(|addr| addr.is_ipv6());
-        Some((node.ingress_address, has_ipv6))
-    };
-    if own_facts(old) != own_facts(new) {
+    if own_facts(old, node) != own_facts(new, node) {
         for id in before.networks.intersection(&after.networks) {
             let record = record::network(new, *id, node);
             items.extend(record.map(|item| (item.key(), Some(item))));

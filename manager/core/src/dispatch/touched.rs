@@ -11,7 +11,7 @@ use shoal_proto::id::{
 use shoal_proto::object::Task;
 
 use super::backends::{Backends, is_responsive};
-use super::{Items, record};
+use super::{Items, own_facts, record};
 use crate::network::allocator::has_former_networks;
 use crate::network::encryption::{self, tunnel_of};
 use crate::store::change::Object;
@@ -180,13 +180,13 @@ impl<'a> Touched<'a> {
     /// node.
     pub(super) fn spread_nodes(&mut self, old: &Store, new: &Store) {
         for node in &self.nodes {
-            self.populations.insert(*node);
-            let alive = |store: &Store| -> Vec<TaskId> {
-                let tasks = store.tasks_of_node(*node).filter(|task| task.is_on_node());
-                tasks.map(|task| task.id).collect()
-            };
-            self.tasks.extend(alive(old));
-            self.tasks.extend(alive(new));
+            if own_facts(old, *node) != own_facts(new, *node) {
+                self.populations.insert(*node);
+            }
+            // A task that has left the node since has an event of its own.
+            let tasks = new.tasks_of_node(*node);
+            let connected = tasks.filter(|task| task.is_on_node() && !task.networks.is_empty());
+            self.tasks.extend(connected.map(|task| task.id));
             for store in [old, new] {
                 self.attachments.extend(
                     store

@@ -52,7 +52,8 @@ mod tests {
 
     use proptest::prelude::*;
     use shoal_proto::id::NodeId;
-    use shoal_proto::object::{Certificate, Cluster, Node};
+    use shoal_proto::object::certificate::Certificate;
+    use shoal_proto::object::{Cluster, Node};
     use shoal_proto::time::Timestamp;
 
     use super::*;

@@ -646,6 +646,7 @@ pub(super) fn find_name<'a, Id: Clone>(names: &'a Names<Id>, name: &str) -> Opti
                 .iter()
                 .flat_map(|start| cases.iter().map(move |last| format!("{start}{last}")));
             spellings = longer.filter(is_used).collect();
+            spellings.first()?;
         }
 
         let mut alike = spellings.iter().filter_map(|one| names.get(one.as_str()));

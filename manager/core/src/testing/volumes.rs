@@ -157,7 +157,7 @@ impl Disks {
             Duty::Send(transfer) if !transfer.is_last_pass => CopyState::Open,
             Duty::Send(_) | Duty::Close | Duty::SetAside => CopyState::Closed,
             Duty::Retire => CopyState::Retired,
-            Duty::Hold { .. } | Duty::Receive(_) | Duty::Keep => copy.state,
+            Duty::Hold { .. } | Duty::Receive(_) | Duty::Keep | Duty::Report => copy.state,
         };
     }
 

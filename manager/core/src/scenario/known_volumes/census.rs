@@ -142,9 +142,8 @@ fn a_copy_that_a_lost_move_has_closed_stays_closed() {
     let (mut site, _) = Site::with(single("db"));
     site.disk(1)[0].state = CopyState::Closed;
     site.restore();
-    let duties = |site: &Site| {
-        Vec::from_iter(records(&site.world.store, node(1)).map(|record| record.duty))
-    };
+    let duties =
+        |site: &Site| Vec::from_iter(records(&site.world.store, node(1)).map(|record| record.duty));
     assert_eq!(duties(&site), [Duty::Report]);
 
     site.pass(1);
