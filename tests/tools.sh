@@ -85,6 +85,11 @@ need_restic() {
   export SHOAL_RESTIC
 }
 
+need_podman() {
+  SHOAL_PODMAN=$(from_conda podman=5.8.2 crun runc)
+  export SHOAL_PODMAN
+}
+
 need_traefik() {
   SHOAL_TRAEFIK=$(from_conda traefik=3.7.1)/bin/traefik
   export SHOAL_TRAEFIK

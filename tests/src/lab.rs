@@ -18,6 +18,41 @@ pub fn binary() -> String {
     })
 }
 
+/// Sends a request to the Engine API at a `unix://` address. Returns the status and the answer.
+pub fn request_at(
+    socket: &str,
+    version: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> anyhow::Result<(u16, serde_json::Value)> {
+    let mut stream = UnixStream::connect(socket.trim_start_matches("unix://"))?;
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(30)))?;
+    let length = body.len();
+    write!(
+        stream,
+        "{method} /v{version}{path} HTTP/1.0\r\nHost: shoal\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
+    )?;
+    stream
+        .write_all(body.as_bytes())
+        .with_context(|| format!("sending {length} bytes to {path}"))?;
+    let mut answer = Vec::new();
+    stream
+        .read_to_end(&mut answer)
+        .with_context(|| format!("{method} {path}: no answer"))?;
+    let text = String::from_utf8(answer)?;
+    let (head, body) = text
+        .split_once("\r\n\r\n")
+        .context("the answer has no end of the header")?;
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .context("no status")?;
+    Ok((status, serde_json::from_str(body).unwrap_or_default()))
+}
+
 /// Several hosts on this machine, each with its own daemon.
 #[derive(Debug)]
 pub struct Lab {
@@ -156,32 +191,7 @@ impl Lab {
         path: &str,
         body: &str,
     ) -> anyhow::Result<(u16, serde_json::Value)> {
-        let socket = self.socket(host);
-        let mut stream = UnixStream::connect(socket.trim_start_matches("unix://"))?;
-        stream.set_read_timeout(Some(std::time::Duration::from_secs(30)))?;
-        let length = body.len();
-        write!(
-            stream,
-            "{method} /v{version}{path} HTTP/1.0\r\nHost: shoal\r\nConnection: close\r\n\
-             Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
-        )?;
-        stream
-            .write_all(body.as_bytes())
-            .with_context(|| format!("sending {length} bytes to {path}"))?;
-        let mut answer = Vec::new();
-        stream
-            .read_to_end(&mut answer)
-            .with_context(|| format!("{method} {path}: no answer"))?;
-        let text = String::from_utf8(answer)?;
-        let (head, body) = text
-            .split_once("\r\n\r\n")
-            .context("the answer has no end of the header")?;
-        let status = head
-            .split(' ')
-            .nth(1)
-            .and_then(|status| status.parse().ok())
-            .context("no status")?;
-        Ok((status, serde_json::from_str(body).unwrap_or_default()))
+        request_at(&self.socket(host), version, method, path, body)
     }
 
     /// Returns the process id of the host's daemon. Fails if the daemon is not running.

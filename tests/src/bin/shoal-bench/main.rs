@@ -18,6 +18,7 @@ mod failover;
 mod figures;
 mod idle;
 mod images;
+mod life;
 mod machines;
 mod memory;
 mod overlay;

@@ -77,6 +77,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         median(a),
         median(b),
     );
+    crate::life::measure(&lab, &peer)?;
     lab.down()?;
     peer.down()
 }

@@ -15,7 +15,7 @@ const PREPARE: &str = r#"
     d service create -q --no-resolve-image --name web --init --update-monitor 1ms \
         --health-cmd true --health-interval 5s $IMAGE httpd -f"#;
 
-const ROWS: [(&str, &str); 9] = [
+const ROWS: [(&str, &str); 10] = [
     ("200 MB out of exec", "d exec idle $ZEROS | wc -c"),
     (
         "200 MB into exec",
@@ -41,6 +41,11 @@ const ROWS: [(&str, &str); 9] = [
     (
         "update of a task with a health check",
         "d service update -q --no-resolve-image --env-add A=$RANDOM web",
+    ),
+    (
+        "100 new volumes over the API",
+        r#"curl -fsS --unix-socket ${SOCKET#unix://} -H 'Content-Type: application/json' -d {} \
+            'http://shoal/volumes/create?n=[1-100]'"#,
     ),
     ("system df", "d system df -v"),
 ];
