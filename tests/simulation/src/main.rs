@@ -37,8 +37,8 @@ const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | 
 const SEEDS: u64 = 20;
 
 /// Higher seeds whose faults have shown a defect.
-const FORMER_FAILURES: [u64; 11] = [
-    67, 175, 1054, 1077, 2062, 2266, 5143, 87047, 112_377, 113_023, 113_045,
+const FORMER_FAILURES: [u64; 12] = [
+    67, 175, 1054, 1077, 2062, 2266, 5143, 87047, 112_377, 113_023, 113_045, 114_041,
 ];
 
 fn main() -> ExitCode {

@@ -258,6 +258,19 @@ fn a_failed_delivery_is_repeated_ever_later_and_is_a_problem_itself() {
 }
 
 #[test]
+fn a_pause_does_not_grow_by_the_lead_of_the_former_leaders_clock() {
+    let mut world = with_receiver(1);
+    world.lose(1);
+    wait(&mut world, 70);
+    let behind = world.now;
+    world.pass(900);
+    report(&mut world, Some(5));
+
+    assert!(receivers::due(&world.store, world.now, &[]).is_empty());
+    assert_eq!(receivers::due(&world.store, behind, &[]).len(), 1);
+}
+
+#[test]
 fn a_full_outbox_counts_what_it_drops() {
     let mut world = with_receiver(1);
     for _ in 0..52 {
