@@ -38,7 +38,7 @@ conmon_path = ["$SHOAL_PODMAN/bin/conmon"]
 helper_binaries_dir = ["$SHOAL_PODMAN/lib/podman"]
 END
     podman="podman --root $1/root --storage-driver overlay"
-    $podman import image.tar "docker.io/library/$2"
+    $podman import --quiet image.tar "docker.io/library/$2"
     $podman system service --time 0 "unix://$1/socket""#;
 
 /// Both labs have the image and a running container, which keeps their bridges in use.
@@ -74,7 +74,10 @@ pub(crate) fn measure(lab: &Lab, peer: &Lab) -> anyhow::Result<()> {
     call(&sockets[2], "DELETE", &format!("{sleeper}?force=1"), "")?;
     drop(server);
     let cgroups = "find /sys/fs/cgroup -depth -type d -path '*/bench-life*' -delete";
-    run("sh", &["-c", cgroups]).map(drop)
+    until(30, "the cgroups are empty", || {
+        run("sh", &["-c", cgroups])?.ok().map(drop)
+    })?;
+    Ok(())
 }
 
 fn call(socket: &str, method: &str, path: &str, body: &str) -> anyhow::Result<serde_json::Value> {
