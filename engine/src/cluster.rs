@@ -162,8 +162,7 @@ impl Cluster {
     /// Returns when the cluster has released the addresses that the container no longer needs, or
     /// after some seconds.
     pub(crate) async fn released(&self, id: &str) {
-        let networks = inside(&self.membership.borrow());
-        if let Some(networks) = networks {
+        if let Some(networks) = self.networks().await {
             networks.released(id).await;
         }
     }

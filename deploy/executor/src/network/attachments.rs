@@ -321,9 +321,9 @@ impl ClusterNetworks for Attachments {
                     found.container_id == container_id
                         && !self.engine.needs_address(container_id, found.network)
                 };
-                !held
-                    .iter()
-                    .any(|held| held.attachments.values().any(unneeded))
+                // A daemon that has just started has to learn its attachments first.
+                held.as_ref()
+                    .is_some_and(|held| !held.attachments.values().any(unneeded))
             };
             let _timed_out = tokio::time::timeout(RELEASE, held.wait_for(is_released)).await;
         }
