@@ -4,8 +4,7 @@ use std::io::{self, BufRead, Read, Write};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::{Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::types::ByteStream;
@@ -19,18 +18,31 @@ const CHUNK: usize = 64 * 1024;
 
 /// Reader that gives a blocking thread the bytes of an async stream.
 pub struct Source {
-    stream: ByteStream,
-    handle: Handle,
+    /// `None` marks the end.
+    pieces: Receiver<Option<io::Result<Bytes>>>,
     current: Bytes,
     ended: bool,
 }
 
 impl Source {
     /// Creates a reader of `stream`. Must be called within a Tokio runtime.
-    pub fn new(stream: ByteStream) -> Self {
+    pub fn new(mut stream: ByteStream) -> Self {
+        // A task reads ahead. Otherwise the reader and the connection would wake each other for every piece.
+        let (sender, pieces) = tokio::sync::mpsc::channel(QUEUE);
+        tokio::spawn(async move {
+            loop {
+                let piece = tokio::select! {
+                    piece = stream.next() => piece,
+                    () = sender.closed() => return,
+                };
+                let is_last = !matches!(piece, Some(Ok(_)));
+                if sender.send(piece).await.is_err() || is_last {
+                    return;
+                }
+            }
+        });
         Self {
-            stream,
-            handle: Handle::current(),
+            pieces,
             current: Bytes::new(),
             ended: false,
         }
@@ -40,7 +52,11 @@ impl Source {
 impl BufRead for Source {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.current.is_empty() && !self.ended {
-            match self.handle.block_on(self.stream.next()) {
+            match self
+                .pieces
+                .blocking_recv()
+                .ok_or(io::ErrorKind::UnexpectedEof)?
+            {
                 Some(bytes) => self.current = bytes?,
                 None => self.ended = true,
             }

@@ -15,7 +15,7 @@ const PREPARE: &str = r#"
     d service create -q --no-resolve-image --name web --init --update-monitor 1ms \
         --health-cmd true --health-interval 5s $IMAGE httpd -f"#;
 
-const ROWS: [(&str, &str); 10] = [
+const ROWS: [(&str, &str); 11] = [
     ("200 MB out of exec", "d exec idle $ZEROS | wc -c"),
     (
         "200 MB into exec",
@@ -24,6 +24,10 @@ const ROWS: [(&str, &str); 10] = [
     (
         "200 MB out of run",
         "d run --rm --log-driver none $IMAGE $ZEROS | wc -c",
+    ),
+    (
+        "the docker CLI copies itself into a container",
+        "docker -H $SOCKET cp -qL $(command -v docker) idle:/",
     ),
     ("logs, 200,000 lines", "d logs long | wc -l"),
     (
