@@ -206,7 +206,7 @@ pub(crate) async fn start(
             exec.state().exit_code = Some(error.exit_code());
             exec.shown().remove(&exec.id);
             let folder = inner.exec_folder(&exec.id);
-            remove::remove_folder_soon(inner, folder).await;
+            remove::remove_folder_soon(folder).await;
             Err(failure(&error))
         }
     }
@@ -311,7 +311,7 @@ async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
     }
     exec.noted.cancel();
     exec.shown().remove(&exec.id);
-    remove::remove_folder_soon(inner, inner.exec_folder(&exec.id)).await;
+    remove::remove_folder_soon(inner.exec_folder(&exec.id)).await;
     crate::container::tell(
         inner,
         &exec.container,

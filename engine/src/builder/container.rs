@@ -324,7 +324,7 @@ impl Shared {
         let (shim, streams) = match started.await {
             Ok(started) => started,
             Err(error) => {
-                remove::remove_folder_soon(inner, folder).await;
+                remove::remove_folder_soon(folder).await;
                 return Err(start_failure(&error));
             }
         };
@@ -333,8 +333,7 @@ impl Shared {
         }
 
         let ending = self.early_end();
-        let owner = Arc::clone(inner);
-        let clean_up = async move { remove::remove_folder_soon(&owner, folder).await };
+        let clean_up = remove::remove_folder_soon(folder);
         Ok(StepProcess::watch(inner, shim, streams, ending, clean_up))
     }
 

@@ -330,7 +330,14 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> io::Resu
         .mode(mode)
         .open(&temporary)?;
     file.write_all(bytes)?;
-    std::fs::rename(&temporary, path)
+
+    // Deleting the old version waits for the disk, so another thread closes it last.
+    let replaced = std::fs::File::open(path);
+    std::fs::rename(&temporary, path)?;
+    if let (Ok(replaced), Ok(runtime)) = (replaced, tokio::runtime::Handle::try_current()) {
+        runtime.spawn_blocking(move || drop(replaced));
+    }
+    Ok(())
 }
 
 /// Maximum number of attempts to remove a folder in which another process still creates files.

@@ -193,28 +193,23 @@ fn remove_from_disk(
     with_volumes: bool,
     tell: oneshot::Sender<()>,
 ) -> Result<(), Failure> {
-    let anonymous: Vec<_> = {
-        let record = container.record();
-        record
-            .mounts
-            .iter()
-            .filter(|mount| mount.anonymous && with_volumes)
-            .map(|mount| mount.volume.clone())
-            .collect()
-    };
     let record = container.record().clone();
+    let anonymous = record
+        .mounts
+        .iter()
+        .filter(|mount| mount.anonymous && with_volumes);
+    let anonymous = Vec::from_iter(anonymous.map(|mount| mount.volume.clone()));
     inner.task_logs.keep(&record, &container.folder);
     if anonymous.is_empty() {
         container.end_saving(remove_record)?;
     } else {
         let _logged_by_save = container.save();
     }
-    let mounts_images = container
-        .record()
+    if record
         .mounts
         .iter()
-        .any(|mount| mount.kind == MountKind::Image);
-    if mounts_images {
+        .any(|mount| mount.kind == MountKind::Image)
+    {
         image_mounts::remove(inner, &container.id);
     }
     inner.images.note_use(&record.image);
@@ -225,7 +220,9 @@ fn remove_from_disk(
             let _ = tell.send(());
         }
     })?;
-    container.end_saving(remove_record)?;
+    if !anonymous.is_empty() {
+        container.end_saving(remove_record)?;
+    }
     remove_folder(&container.folder);
     remove_folder(&inner.shim_folder(&container.id));
     // First delete the volumes from the container's list of mounts. A volume cannot be removed
@@ -262,7 +259,7 @@ fn remove_record(container: &Container) -> Result<(), Failure> {
 }
 
 /// Removes a folder as [`remove_folder`] does, on a thread that may block.
-pub(crate) async fn remove_folder_soon(_inner: &Arc<Inner>, folder: PathBuf) {
+pub(crate) async fn remove_folder_soon(folder: PathBuf) {
     let _panicked = tokio::task::spawn_blocking(move || remove_folder(&folder)).await;
 }
 

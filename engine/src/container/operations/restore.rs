@@ -374,7 +374,7 @@ async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: ShimCo
             }
         }
         ShimCondition::Ended(exit) if is_recorded(&container.record().state, &exit) => {
-            remove::remove_folder_soon(inner, shim_folder).await;
+            remove::remove_folder_soon(shim_folder).await;
         }
         ShimCondition::Ended(exit) if exit.error.is_some() && !had_process => {
             start::clean_up(inner, container).await;
@@ -489,7 +489,7 @@ async fn clean_orphans(inner: &Arc<Inner>) {
         let known = id_of(&folder).is_some_and(|id| inner.containers.get(&id).is_some());
         if !known {
             tracing::info!(folder = %folder.display(), "removing the shim of an unknown container");
-            end_shim(inner, &folder).await;
+            end_shim(&folder).await;
         }
     }
     for folder in folders(&inner.options.exec_root.join("exec")) {
@@ -512,13 +512,13 @@ fn folders(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-async fn end_shim(inner: &Arc<Inner>, folder: &Path) {
+async fn end_shim(folder: &Path) {
     if let Ok(Ok(shim)) = tokio::time::timeout(ANSWER_TIMEOUT, Shim::connect(folder)).await {
         launch::destroy(&shim).await;
     } else {
         launch::destroy_without_shim(folder.to_owned()).await;
     }
-    remove::remove_folder_soon(inner, folder.to_owned()).await;
+    remove::remove_folder_soon(folder.to_owned()).await;
 }
 
 /// Spawns a background task that waits for the exit of an exec that an earlier daemon created, and
@@ -532,7 +532,7 @@ fn remove_exec_later(inner: &Arc<Inner>, folder: PathBuf) {
             () = inner.stopping.cancelled() => return,
             _ = client::wait_in(&folder) => {}
         }
-        remove::remove_folder_soon(&inner, folder).await;
+        remove::remove_folder_soon(folder).await;
     });
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn apply(
             // Keep the shim's record of the exit, so that the next daemon can read it.
             Command::RemoveShimFolder if !saved => {}
             Command::RemoveShimFolder => {
-                remove::remove_folder_soon(inner, inner.shim_folder(&container.id)).await;
+                remove::remove_folder_soon(inner.shim_folder(&container.id)).await;
             }
             Command::RemoveAfter(delay) => {
                 let _late_client = container.holds.for_client(delay);
