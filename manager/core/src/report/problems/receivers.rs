@@ -18,6 +18,7 @@ use shoal_proto::object::problem::receiver::{
 use shoal_proto::time::Timestamp;
 
 use super::{LONGEST_NAME, is_name};
+use crate::services::timeline::TOLERANCE;
 use crate::store::Store;
 use crate::store::change::{Change, ObjectKey};
 
@@ -30,8 +31,6 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 /// A wrong `Retry-After` must not silence a receiver for good.
 const LONGEST_RETRY_AFTER: Duration = Duration::from_hours(1);
-/// A pause ends if the leader that has stored it was further ahead than this.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Returns the receivers that the leader calls now, beside those whose calls are running.
 pub fn due(store: &Store, now: Timestamp, running: &[Arc<Receiver>]) -> Vec<Arc<Receiver>> {
@@ -44,7 +43,7 @@ fn is_due(receiver: &Receiver, now: Timestamp) -> bool {
     // A leader whose clock was ahead has stored times in the far future.
     let has_come = |time: Timestamp, longest| time <= now || time.since(now) > longest;
     match (&receiver.outage, receiver.form) {
-        (Some(_), _) if receiver.meta.updated_at.since(now) > CLOCK_TOLERANCE => true,
+        (Some(_), _) if receiver.meta.updated_at.since(now) > TOLERANCE => true,
         (Some(outage), _) => has_come(outage.retry_at, LONGEST_RETRY_AFTER * 2),
         (None, Form::Heartbeat) => {
             let last = receiver.delivered_at;
