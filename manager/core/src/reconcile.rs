@@ -51,6 +51,9 @@ pub struct Dirty {
     pub services: BTreeSet<ServiceId>,
     pub slots: BTreeSet<SlotKey>,
     pub nodes: BTreeSet<NodeId>,
+    /// Further nodes that have only become suspect or responsive. This happens to many at once, and concerns few of
+    /// their tasks.
+    pub flapping: BTreeSet<NodeId>,
     /// Further nodes whose volumes may have to move.
     pub sources: BTreeSet<NodeId>,
     pub networks: BTreeSet<NetworkId>,
@@ -100,7 +103,9 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     }
     mover::renew_deadlines(&mut draft, &dirty.sources);
 
-    for node in &dirty.nodes {
+    let changed = dirty.nodes.clone();
+    dirty.nodes.append(&mut dirty.flapping);
+    for node in &changed {
         enforcer::orphan(&mut draft, *node);
         returning::review(&mut draft, *node);
     }
@@ -117,8 +122,8 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
 
     let nodes: Vec<NodeId> = nodes_for_ingress(store, &dirty);
     allocator::allocate_nodes(&mut draft, &nodes, reclaim::reclaim);
-    enforcer::enforce(&mut draft, &dirty.nodes, &dirty.specs);
-    orchestrate(&mut draft, &mut dirty);
+    enforcer::enforce(&mut draft, &changed, &dirty.specs);
+    orchestrate(&mut draft, &mut dirty, &changed);
     dirty.crowded.extend(&dirty.services);
     dirty.vacated.extend(&dirty.nodes);
     separation::start(&mut draft, &dirty.crowded, &dirty.vacated);
@@ -168,8 +173,8 @@ fn networks_to_delete(store: &Store, dirty: &Dirty) -> Vec<NetworkId> {
         .collect()
 }
 
-/// Checks whole services first, then the remaining single slots.
-fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
+/// Checks whole services first, then the remaining single slots. The nodes beyond `changed` are flapping.
+fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty, changed: &BTreeSet<NodeId>) {
     for node in &dirty.nodes {
         dirty.services.extend(drain::watch(draft, *node));
     }
@@ -180,10 +185,8 @@ fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
     // Add the slots of the changed nodes. A pass over everything does not need them, because it
     // checks all services with their slots.
     for node in dirty.nodes.iter().filter(|_| !dirty.everything) {
-        let used = draft
-            .store
-            .tasks_of_node(*node)
-            .map(|task| SlotKey::of(task));
+        let tasks = dirty::concerned_tasks(&draft.store, *node, !changed.contains(node));
+        let used = tasks.into_iter().map(|task| SlotKey::of(task));
         let global = draft
             .store
             .services()

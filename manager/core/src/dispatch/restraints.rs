@@ -42,6 +42,11 @@ pub(super) fn changed<'a>(
 
     // The name of a volume may contain that of its node.
     let mut nodes = touched.nodes.clone();
+    nodes.retain(|id| {
+        let [before, after] =
+            [old, new].map(|store| Some(&store.node(*id)?.description.as_ref()?.hostname));
+        before != after
+    });
     nodes.extend(nodes_of_changed(old, new, volumes));
     for node in nodes {
         let own = new.tasks_of_node(node);

@@ -1,12 +1,13 @@
 //! Derives from the changes of the store which objects the planners have to check.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use shoal_proto::id::StackId;
+use shoal_proto::id::{NodeId, StackId};
 use shoal_proto::object::{
-    Halt, Network, Node, Service, Slot, Task, TaskState, Volume, VolumeKind,
+    Halt, Network, Node, NodeState, Service, Slot, Task, TaskState, Volume, VolumeKind,
 };
-use shoal_proto::spec::{Availability, ResourceAmount, VolumeAffinity};
+use shoal_proto::spec::{Availability, ResourceAmount, ServiceMode, VolumeAffinity};
 
 use super::Dirty;
 use crate::network::{allocator, encryption};
@@ -146,13 +147,18 @@ impl Dirty {
         let Some(id) = before.or(after).map(|node| node.id) else {
             return;
         };
-        if let (Some(old), Some(new)) = (before, after)
-            && !matters(old, new)
-        {
+        let unchanged = before.zip(after).filter(|(old, new)| !matters(old, new));
+        if unchanged.is_some_and(|(old, new)| !flaps(old, new)) {
             return;
         }
 
-        self.nodes.insert(id);
+        let is_flap = unchanged.is_some_and(|(_, new)| {
+            new.status.state == NodeState::Ready && new.spec.availability != Availability::Drain
+        });
+        match is_flap {
+            true => self.flapping.insert(id),
+            false => self.nodes.insert(id),
+        };
         self.capacity = true;
         // The reaper has spared a task of each slot while the disk was full.
         if before.is_some_and(Node::has_disk_pressure) {
@@ -167,12 +173,14 @@ impl Dirty {
         // After a change of its placement, a service keeps the tasks whose nodes satisfy the new
         // placement. The changed node may not satisfy it any more, so these services are checked.
         // An update also watches the nodes of its new tasks.
-        let outdated = store.tasks_of_node(id).filter(|task| {
-            store.service(task.service_id).is_some_and(|service| {
-                service.spec_version != task.spec_version && !service.spec.mode.is_job()
-                    || update::is_of_update(service, task)
-            })
-        });
+        let outdated = concerned_tasks(store, id, is_flap)
+            .into_iter()
+            .filter(|task| {
+                store.service(task.service_id).is_some_and(|service| {
+                    service.spec_version != task.spec_version && !service.spec.mode.is_job()
+                        || update::is_of_update(service, task)
+                })
+            });
         self.services.extend(outdated.map(|task| task.service_id));
     }
 
@@ -427,7 +435,26 @@ fn stacks_of(store: &Store, events: &[&Event]) -> BTreeSet<StackId> {
     stacks
 }
 
-/// Returns whether the difference between the two states of a node affects any planner.
+/// Returns the tasks of a changed node that need a check. A flap leaves those of a settled service where they are.
+pub(super) fn concerned_tasks(store: &Store, node: NodeId, is_flap: bool) -> Vec<&Arc<Task>> {
+    if !is_flap {
+        return store.tasks_of_node(node).collect();
+    }
+
+    let unsettled = store.services().filter(|service| {
+        !matches!(service.spec.mode, ServiceMode::Replicated { .. })
+            || has_failures(service)
+            || store.has_changing_tasks(service.id)
+    });
+    Vec::from_iter(unsettled.flat_map(|service| store.tasks_of_service_on(service.id, node)))
+}
+
+/// Returns whether the node has fallen silent, or is heard again.
+fn flaps(old: &Node, new: &Node) -> bool {
+    old.status.silent != new.status.silent || old.steady != new.steady
+}
+
+/// Returns whether a node has changed for the planners, apart from [`flaps`].
 fn matters(old: &Node, new: &Node) -> bool {
     let resources = |node: &Node| {
         node.description
@@ -445,10 +472,8 @@ fn matters(old: &Node, new: &Node) -> bool {
             .map(|d| (d.named_resources.clone(), d.plugins.clone()))
     };
     old.status.state != new.status.state
-        || old.status.silent != new.status.silent
         || old.spec != new.spec
         || old.drain != new.drain
-        || old.steady != new.steady
         || old.reported_after != new.reported_after
         || old.status.addr != new.status.addr
         || old.certificate_role != new.certificate_role

@@ -105,6 +105,29 @@ fn only_what_matters_of_a_node_is_looked_at() {
 }
 
 #[test]
+fn a_suspect_node_concerns_only_the_tasks_of_unsettled_services() {
+    let mut world = World::new(1);
+    world.create(replicated("calm", 3));
+    let web = world.create(replicated("web", 2));
+    world.run();
+    let node = NodeId::from_bits(1);
+    let concerned = |world: &World| {
+        let tasks = super::dirty::concerned_tasks(&world.store, node, true);
+        Vec::from_iter(tasks.iter().map(|task| task.service_id))
+    };
+    assert_eq!(concerned(&world), []);
+
+    world.report(world.running(web)[0].id, TaskState::Failed);
+    world.settle();
+    assert_eq!(concerned(&world), [web; 3]);
+
+    let version = world.store.version();
+    world.silence([1], false);
+    let dirty = dirty_since(&world, version);
+    assert!(dirty.flapping.contains(&node) && dirty.nodes.is_empty());
+}
+
+#[test]
 fn timers_come_due_once_and_are_made_anew() {
     let mut world = World::new(1);
     let web = world.create(replicated("web", 1));

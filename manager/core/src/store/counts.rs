@@ -81,6 +81,7 @@ pub(super) struct Counts {
     notable: OrdSet<(ServiceId, Option<Timestamp>, TaskId)>,
     hindered: Relation<ServiceId, TaskId>,
     starving: Tally<ServiceId>,
+    changing: Tally<ServiceId>,
 }
 
 pub(super) fn is_notable(task: &Task) -> bool {
@@ -106,6 +107,18 @@ fn notable_key(task: &Task) -> Option<(ServiceId, Option<Timestamp>, TaskId)> {
 
 fn is_wanted(task: &Task) -> bool {
     task.is_runnable() && !task.is_on_standby
+}
+
+/// Returns whether a task is about to take a slot over, or to leave it.
+fn is_changing(task: &Task) -> bool {
+    task.is_on_standby
+        || match task.status.state.is_terminal() {
+            true => task.is_runnable(),
+            false => {
+                task.desired_state != TaskState::Running
+                    || task.by_move.is_some() && !task.status.can_serve()
+            }
+        }
 }
 
 /// Returns the time after which a task that has not moved on is late; `None` if it has no step to take.
@@ -141,6 +154,10 @@ impl Counts {
             |task: &Task| (task.status.is_starving && task.is_serving()).then_some(task.service_id);
         self.starving
             .shift(before.and_then(starving), after.and_then(starving));
+
+        let changing = |task: &Task| is_changing(task).then_some(task.service_id);
+        self.changing
+            .shift(before.and_then(changing), after.and_then(changing));
 
         let paused = |task: &Task| {
             (task.status.is_paused && task.status.state == TaskState::Running)
@@ -217,6 +234,11 @@ impl Store {
     /// Returns the number of a service's running tasks that keep losing processes at their memory limit.
     pub(crate) fn starving_tasks(&self, service: ServiceId) -> u64 {
         self.index.counts.starving.get(service)
+    }
+
+    /// Returns whether a task of the service is about to take a slot over, or to leave it.
+    pub(crate) fn has_changing_tasks(&self, service: ServiceId) -> bool {
+        self.index.counts.changing.get(service) > 0
     }
 
     /// Returns the number of tasks for each service and state.
