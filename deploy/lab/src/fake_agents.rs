@@ -22,11 +22,16 @@ use shoal_proto::level::LEVEL;
 use shoal_proto::object::host_network::HostNetwork;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Availability, Platform, PortConfig, ResourceAmount};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Maximum number of agents that join at the same time.
 const JOINS_AT_ONCE: usize = 64;
+
+/// Lets few new tasks go on at a time. All agents share one scheduler, in which a heartbeat would otherwise wait
+/// for the tasks of every other agent, and the managers would take the nodes for lost.
+static TURNS: Semaphore = Semaphore::const_new(64);
 
 #[derive(Debug, Clone)]
 pub(crate) struct FakeAgentsOptions {
@@ -215,6 +220,9 @@ impl FakeController {
 
 impl Controller for FakeController {
     async fn observe(&mut self) -> Result<Observed, Failure> {
+        let _turn = TURNS.acquire().await;
+        tokio::task::yield_now().await;
+
         let known = self.containers.lock().get(&self.task).copied();
         Ok(match known {
             None => Observed::Absent,
