@@ -1,10 +1,12 @@
 //! Adapters between async byte streams and the blocking threads that read and write archives.
 
 use std::io::{self, BufRead, Read, Write};
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::StreamExt;
 use tokio::sync::mpsc::{Receiver, Sender};
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::types::ByteStream;
@@ -16,33 +18,40 @@ pub const QUEUE: usize = 16;
 /// and they do not fit into the cache of a processor core.
 const CHUNK: usize = 64 * 1024;
 
+/// Number of pieces of a stream for which its reader wakes up, and the longest wait for them.
+const BATCH: usize = 8;
+const BATCH_TIME: Duration = Duration::from_millis(1);
+
 /// Reader that gives a blocking thread the bytes of an async stream.
 pub struct Source {
     /// `None` marks the end.
-    pieces: Receiver<Option<io::Result<Bytes>>>,
+    batches: Receiver<Option<Vec<io::Result<Bytes>>>>,
+    batch: std::vec::IntoIter<io::Result<Bytes>>,
     current: Bytes,
     ended: bool,
 }
 
 impl Source {
     /// Creates a reader of `stream`. Must be called within a Tokio runtime.
-    pub fn new(mut stream: ByteStream) -> Self {
+    pub fn new(stream: ByteStream) -> Self {
         // A task reads ahead. Otherwise the reader and the connection would wake each other for every piece.
-        let (sender, pieces) = tokio::sync::mpsc::channel(QUEUE);
+        let (sender, batches) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
+            let mut stream = pin!(stream.chunks_timeout(BATCH, BATCH_TIME));
             loop {
-                let piece = tokio::select! {
-                    piece = stream.next() => piece,
+                let batch = tokio::select! {
+                    batch = stream.next() => batch,
                     () = sender.closed() => return,
                 };
-                let is_last = !matches!(piece, Some(Ok(_)));
-                if sender.send(piece).await.is_err() || is_last {
+                let is_last = batch.is_none();
+                if sender.send(batch).await.is_err() || is_last {
                     return;
                 }
             }
         });
         Self {
-            pieces,
+            batches,
+            batch: std::vec::IntoIter::default(),
             current: Bytes::new(),
             ended: false,
         }
@@ -52,12 +61,13 @@ impl Source {
 impl BufRead for Source {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.current.is_empty() && !self.ended {
-            match self
-                .pieces
-                .blocking_recv()
-                .ok_or(io::ErrorKind::UnexpectedEof)?
-            {
-                Some(bytes) => self.current = bytes?,
+            if let Some(piece) = self.batch.next() {
+                self.current = piece?;
+                continue;
+            }
+            let batch = self.batches.blocking_recv();
+            match batch.ok_or(io::ErrorKind::UnexpectedEof)? {
+                Some(batch) => self.batch = batch.into_iter(),
                 None => self.ended = true,
             }
         }
@@ -152,5 +162,42 @@ pub fn copy(mut source: impl Read, output: &mut Sink) -> io::Result<()> {
         }
         output.write_all(&buffer[..length])?;
         output.flush()?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(stream: ByteStream) -> (Vec<u8>, io::Result<usize>) {
+        let mut source = Source::new(stream);
+        let mut bytes = Vec::new();
+        let read = tokio::task::spawn_blocking(move || {
+            let result = source.read_to_end(&mut bytes);
+            (bytes, result)
+        });
+        read.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_source_ends_as_its_stream_does() {
+        let pieces = || tokio_stream::iter((0..100).map(|byte| Ok(Bytes::from(vec![byte]))));
+        let all = Vec::from_iter(0..100);
+
+        let (bytes, result) = read(Box::pin(pieces())).await;
+        assert_eq!((&bytes, result.unwrap()), (&all, 100));
+
+        let failure = tokio_stream::once(Err(io::Error::other("cut")));
+        let (bytes, result) = read(Box::pin(pieces().chain(failure))).await;
+        assert_eq!(bytes, all);
+        assert_eq!(result.unwrap_err().to_string(), "cut");
+    }
+
+    #[tokio::test]
+    async fn a_silent_stream_is_dropped_with_its_source() {
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        drop(Source::new(Box::pin(ReceiverStream::new(receiver))));
+        let closed = tokio::time::timeout(Duration::from_secs(60), sender.closed());
+        assert!(closed.await.is_ok());
     }
 }
