@@ -19,7 +19,7 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Time without a change that ends a series of changes, and the longest wait for that. A turn writes to the disk, and
 /// would delay each step of a script that creates or removes many volumes.
 const QUIET: Duration = Duration::from_millis(20);
-const LONGEST_SERIES: Duration = Duration::from_secs(1);
+const LONGEST_SERIES: Duration = Duration::from_secs(5);
 /// The longest chain of actions: close, retire, open a namesake, and drop its tombstone.
 const ROUNDS: usize = 4;
 

@@ -477,13 +477,13 @@ async fn a_copy_stays_as_it_is_until_a_recovered_store_has_heard_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endless_series_of_new_volumes_is_reported_once_a_second() {
+async fn an_endless_series_of_new_volumes_is_reported_every_five_seconds() {
     let node = Node::with(Vec::new());
     node.assign(None);
     settle().await;
 
     let mut counts = BTreeSet::new();
-    for number in 0..250 {
+    for number in 0..1250 {
         node.disk.add(CopyReport {
             name: format!("v{number}"),
             ..namesake(None)
